@@ -60,6 +60,7 @@ def test_follows_the_oldest_of_60_unfinished_jobs(person, dev):
         (ending,) = submit(dev, f"--shell '{wait}'")
         (canceled,) = submit(dev, "-- sleep 1000")
         waiting, *_ = submit(dev, "--hold -- sleep 1000", times=60)
+        person.until("running jobs", lambda: listed(person)[6:8] == [canceled, ending])
         person.go(f"jobs/{ending}")
         person.sees("1 running", "Cancel")
     person.until("end", lambda: person.texts(".head .state") == ["finished"])
@@ -71,7 +72,9 @@ def test_follows_the_oldest_of_60_unfinished_jobs(person, dev):
     person.sees("1 canceled")
 
     person.go("jobs")
-    person.until("waiting job", lambda: person.texts(f"#job-{waiting} .state") == ["waiting"])
+    person.until(
+        "waiting job", lambda: person.texts(f"#job-{waiting} .state") == ["waiting", "held"]
+    )
     dev.operator.ok(f"zg job release {waiting}; zg job remove {ending}")
     person.until("running job", lambda: person.texts(f"#job-{waiting} .state") == ["running"])
     person.until("no removed job", lambda: ending not in listed(person))

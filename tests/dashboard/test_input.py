@@ -3,7 +3,7 @@
 import pytest
 
 ROWS = [
-    {"lr": "0.1", "seed": "9223372036854775809", "loss": 0.25, "seconds": 0.5, "opt": "adam"},
+    {"lr": "0.1", "seed": "9223372036854775809", "loss": 1 / 3, "seconds": 0.5, "opt": "adam"},
     {"lr": "1e-3", "seed": "9223372036854775808", "loss": "Infinity", "seconds": 0.1, "opt": "a=b"},
     {"lr": "0.01", "seed": "7", "loss": None, "seconds": None, "opt": "None"},
     {"lr": "0.10", "seed": "-7", "loss": "NaN", "seconds": 2, "opt": "5"},
@@ -17,6 +17,9 @@ FILTERS = {
     "Duration>0.4": [0, 3],
     "seed=9223372036854775809": [0],
     "seed<9223372036854775809": [1, 2, 3],
+    "Duration>400ms": [0, 3],
+    "loss=0.333333": [0],
+    "opt=ADAM": [0],
     "loss>0": [0, 1],
     "loss=NaN": [3],
     "opt!=None": [0, 1, 3],
@@ -25,7 +28,7 @@ FILTERS = {
     "loss<0,5": "“0,5” is not a number",
     "lr!=0,1": "“0,1” is not a number",
     "lr=>0.1": "“>0.1” is not a number",
-    "Duration>4s": "“4s” is not a number",
+    "Duration>4y": "“4y” is not a number",
     "los<1": "no column “los”",
     "lr<": "“lr<” needs a value",
     "adam 'no end": "not closed",
@@ -34,7 +37,8 @@ FILTERS = {
 SELECT = """
     const [rows, filters] = arguments;
     const titleOf = (name) => (name === 'seconds' ? 'Duration' : name);
-    const column = (name) => ({ name, title: titleOf(name), value: (row) => row[name] });
+    const units = new Map([['ms', 0.001]]);
+    const column = (name) => ({ name, title: titleOf(name), units, value: (row) => row[name] });
     return import('./dashboard/filter.js').then(({ parseFilter }) => filters.map((filter) => {
         try {
             const terms = parseFilter(filter, Object.keys(rows[0]).map(column), rows);
@@ -70,6 +74,7 @@ def test_the_form_names_each_wrong_field(person, dev):
     for field, wrong, message, right in [
         ("Retries", "three", "retries: 'three' is not a number", "1"),
         ("Environment", "MODE good", "'MODE good' has no value", "MODE=good"),
+        ("Environment", "export MODE=good", "“export MODE” has a space", "MODE=good"),
         ("Other_fields", "[5]", "Write a JSON object", ""),
         ("Other_fields", '{"retries": 2}', "“retries” is also set above", ""),
     ]:
@@ -96,6 +101,7 @@ def test_changes_a_parameter_of_a_sweep(person, dev):
     person.fill(lr="1,2,")
     person.press("button", "Submit")
     person.sees("ends with a comma")
+    assert person.browser.switch_to.active_element.accessible_name == "lr"
     assert person.find("field", "Input files").get_attribute("value") == ""
     file = dev.operator.ok("echo d > d && zg file put d && rm d").split()[0]
     person.fill(lr="1-3", Input_files=f"{file}:more")
@@ -103,6 +109,18 @@ def test_changes_a_parameter_of_a_sweep(person, dev):
     person.sees("6 finished")
     assert dev.operator.ok("zg logs last.6").strip() == "3 b c a b c d"
     assert all(" 400 " in it for it in person.complaints())
+
+
+@pytest.mark.ci
+def test_changes_a_row_of_a_sheet_and_adds_a_pipe(person, dev):
+    dev.operator.write({"rows.csv": 'dose,note\n1,"a, b"\n'})
+    dev.operator.ok("zg submit --wait --each-row rows.csv -- echo {dose} {note}")
+    person.go(f"run?again={newest(dev)['number']}")
+    person.find("field", "dose, note").send_keys("\n1.10 'c d'")
+    person.find("field", "Run in a shell").click()
+    person.find("field", "Command").send_keys(" | tr a-z A-Z")
+    person.press("button", "Submit")
+    person.sees("2 finished", "1 A, B", "1.10 C D")
 
 
 @pytest.mark.ci

@@ -5,7 +5,7 @@ import { jobPath, numbersOf } from './chunk.js';
 import { html, render } from './element.js';
 import { nodeNames, throttled } from './feed.js';
 import { results } from './results.js';
-import { count, parseExact, plural } from './text.js';
+import { count, elapsed, plural } from './text.js';
 import { timeline } from './timeline.js';
 import { STATES, wall } from './wall.js';
 
@@ -16,6 +16,13 @@ const CHUNKS_MAX = 5000;
 const TIMELINE_CHUNKS = 1000;
 /** Maximum number of links to failed chunks below the wall. */
 const FAILED_LINKS = 12;
+
+/** An integer that a float would round, such as a seed of 64 bits, becomes a string. */
+async function getExactJson(path, signal) {
+  const isRounded = (value, source) => typeof value === 'number' && !Number.isSafeInteger(value) && /^-?\d+$/.test(source);
+  const text = await (await request('GET', path, { signal })).text();
+  return JSON.parse(text, (_, value, context) => (isRounded(value, context?.source) ? context.source : value));
+}
 
 function failedLinks(states, numbers, link) {
   const found = [];
@@ -50,8 +57,22 @@ function tableNotes(job, answer, offset) {
   ];
 }
 
-/** Shows the job's results in `top`, and its other views in `main`. Returns a function that updates them. */
-export async function showChunks(top, main, job, query, signal) {
+/** Leaves out the chunks whose results come from earlier jobs. Kept chunks do not count in a job's `usage`. */
+function withoutKept({ chunks: counts, usage, submitted_at: submitted }, chunks) {
+  const hasKept = usage.chunks_finished < counts.finished;
+  return chunks.filter(({ reused, finished_at: at }) => !reused && !(hasKept && at && elapsed(submitted, at) < 0));
+}
+
+function meanSeconds(chunks) {
+  const ended = chunks.filter(({ state, started_at: at }) => at && ['finished', 'failed'].includes(state));
+  return ended.reduce((sum, chunk) => sum + elapsed(chunk.started_at, chunk.finished_at), 0) / ended.length || null;
+}
+
+/**
+ * Shows the job's results in `top`, and its other views in `main`. Returns a function that updates them. Calls `onMean` with the
+ * mean duration of the chunks in the table.
+ */
+export async function showChunks(top, main, job, query, signal, onMean) {
   const numbers = numbersOf(job);
   const link = (number) => `#/jobs/${job.number}/${number}`;
   const nameOf = await nodeNames(signal);
@@ -79,9 +100,9 @@ export async function showChunks(top, main, job, query, signal) {
     const own = ++newest;
     const latest = list.runningInSight().join(',') || 'none';
     const { offset, sorting } = list.selection();
-    const read = async (order) => {
+    const read = (order) => {
       const wanted = new URLSearchParams({ details: 1, offset, count: CHUNKS_MAX, latest, ...order });
-      return parseExact(await (await request('GET', `${jobPath(job.id)}/table?${wanted}`, { signal })).text());
+      return getExactJson(`${jobPath(job.id)}/table?${wanted}`, signal);
     };
     let unsortedNote = false;
     const answer = await read(sorting).catch((error) => {
@@ -94,7 +115,9 @@ export async function showChunks(top, main, job, query, signal) {
 
     render(notes, unsortedNote, tableNotes(job, answer, offset));
     list.show(answer, job.chunks.total);
-    const drawn = answer.chunks.toSorted((one, other) => one.chunk - other.chunk).slice(0, TIMELINE_CHUNKS);
+    const ran = withoutKept(job, answer.chunks);
+    onMean(meanSeconds(ran));
+    const drawn = ran.toSorted((one, other) => one.chunk - other.chunk).slice(0, TIMELINE_CHUNKS);
     const note = `Showing ${count(drawn.length)} of the chunks in the table.`;
     const open = (number) => (location.hash = link(number));
     render(times, drawn.length < job.chunks.total && p({ class: 'note' }, note), timeline(drawn, nameOf, open));

@@ -17,7 +17,7 @@ export const feed = new EventTarget();
 
 /** A read that takes longer than this is reported. */
 const READ_MAX_MS = 8000;
-/** The pause after a slow read is three times as long as the read, but at most this. */
+/** The pause between slow reads is three times as long as a read, but at most this. */
 const PAUSE_MAX_MS = 10_000;
 const HIDDEN_PAUSE_MS = 30_000;
 /** A hidden tab closes its stream after this delay, so that switching tabs briefly keeps it. */
@@ -100,6 +100,7 @@ async function tryRead(read, signal) {
 export function throttled(read, signal, pauseMs = 1000) {
   let isRequested = false;
   let isRunning = false;
+  let previousMs = 0;
   signal.addEventListener('abort', () => setTrouble(read, null));
 
   return async () => {
@@ -112,7 +113,11 @@ export function throttled(read, signal, pauseMs = 1000) {
       const start = performance.now();
       const hasSucceeded = await tryRead(read, signal);
       isRequested ||= !hasSucceeded;
-      const restMs = hasSucceeded ? Math.min(3 * (performance.now() - start), PAUSE_MAX_MS) : 0;
+
+      // A single slow read may only have waited for the gateway.
+      const readMs = hasSucceeded ? performance.now() - start : 0;
+      const restMs = Math.min(3 * readMs, 3 * previousMs, PAUSE_MAX_MS);
+      previousMs = readMs;
       await pause(Math.ceil(Math.max(pauseMs, restMs)));
     }
     isRunning = false;

@@ -2,9 +2,9 @@
 //
 // A term that cannot be understood is an error. Otherwise its empty or complete table would look like an answer.
 
-import { compare } from './text.js';
+import { compare, shortNumber } from './text.js';
 
-/** @typedef {{ name: string, title: string, value: (row: object) => unknown }} Column */
+/** @typedef {{ name: string, title: string, value: (row: object) => unknown, units?: Map<string, number> }} Column */
 /** @typedef {{ text: string, test: (row: object) => boolean }} Term */
 
 const QUOTED = `"[^"]*"|'[^']*'`;
@@ -27,6 +27,16 @@ function textOf(column, row) {
   const value = column.value(row) ?? null;
   if (value === null) return null;
   return typeof value === 'object' ? JSON.stringify(value) : `${value}`;
+}
+
+/**
+ * A number as the table rounds it, which is what users copy.
+ * @param {Column} column
+ * @param {object} row
+ */
+function shownText(column, row) {
+  const value = column.value(row);
+  return typeof value === 'number' ? shortNumber(value) : null;
 }
 
 /**
@@ -69,26 +79,45 @@ function findColumn(columns, name) {
   if (column) return column;
 
   const names = columns.map((column) => column.name).join(', ');
-  throw new Error(`There is no column “${name}”. The columns are ${names}. To search for text, put it in quotes.`);
+  throw new Error(`There is no column “${name}”. The columns are ${names}. Put quotes around text, or a name with spaces.`);
+}
+
+/**
+ * Converts a number with one of the column's units, such as `5min`.
+ * @param {Column} column
+ * @param {string} text
+ */
+function withoutUnit(column, text) {
+  const [, number, unit] = /^([\d.]+)(.*)$/.exec(text) ?? [];
+  const factor = column.units?.get(unit);
+  return factor ? `${Number(number) * factor}` : text;
 }
 
 /**
  * @param {Column} column
  * @param {string} sign
- * @param {string} wanted
+ * @param {string} typed
  * @param {object[]} rows
  * @returns {Term['test']}
  */
-function comparison(column, sign, wanted, rows) {
+function comparison(column, sign, typed, rows) {
   const texts = rows.map((row) => textOf(column, row));
-  const isAmongValues = !/[<>]/.test(sign) && texts.includes(wanted);
+  const isSimilar = (/** @type {string | null} */ text) => text?.toLowerCase() === typed.toLowerCase();
+  const wanted = texts.includes(typed) ? typed : (texts.find(isSimilar) ?? withoutUnit(column, typed));
+
+  const isEquality = !/[<>]/.test(sign);
+  const isAmongValues = isEquality && texts.includes(wanted);
   if (numberOf(wanted) === null && !isAmongValues && texts.some((text) => numberOf(text) !== null)) {
-    throw new Error(`“${wanted}” is not a number. Write ${column.name} as in 0.5 or 1e-3, without a unit.`);
+    const units = column.units ? ` Its units are ${[...column.units.keys()].join(', ')}.` : '';
+    throw new Error(`“${typed}” is not a number. Write ${column.title} as in 0.5 or 1e-3.${units}`);
   }
 
   /** @type {(number | null)[]} */
   const accepted = ORDERS.get(sign) ?? [];
-  return (row) => accepted.includes(orderOf(textOf(column, row), wanted));
+  return (row) => {
+    const isAsShown = isEquality && shownText(column, row) === wanted;
+    return accepted.includes(isAsShown ? 0 : orderOf(textOf(column, row), wanted));
+  };
 }
 
 /**
@@ -108,7 +137,8 @@ export function parseFilter(filter, columns, rows) {
 
     const sought = unquoted(word).toLowerCase();
     /** @type {Term['test']} */
-    const contains = (row) => columns.some((column) => textOf(column, row)?.toLowerCase().includes(sought));
+    const contains = (row) =>
+      columns.some((column) => textOf(column, row)?.toLowerCase().includes(sought) || shownText(column, row) === sought);
     const test = sign ? comparison(findColumn(columns, unquoted(word)), sign, unquoted(value), rows) : contains;
     terms.push({ text, test });
   }

@@ -7,7 +7,7 @@ import { actionButton, attempt, confirmed, copyButton, definitions, html, render
 import { explain, isStalled } from './explanation.js';
 import { throttled, watch } from './feed.js';
 import { showGraph } from './graph.js';
-import { completedChunks, isPython, progressBar, stateLabel, timeAgo } from './jobs.js';
+import { completedChunks, isPython, jobState, progressBar, timeAgo } from './jobs.js';
 import { accountName, count, duration, elapsed, plural, size, usageHours, usagePart } from './text.js';
 import { STATES } from './wall.js';
 
@@ -54,8 +54,7 @@ function buttons(job, key) {
 
 const head = (job, key) => [
   h1(`${job.jobs === null ? 'Job' : 'Graph'} ${job.number} `, job.name && span({ class: 'name' }, job.name)),
-  stateLabel(job.state),
-  job.is_held && job.exit === null && stateLabel('held'),
+  jobState(job),
   mayWrite() && owns(job) && buttons(job, key),
 ];
 
@@ -94,24 +93,18 @@ function usageText({ usage }) {
   ]);
 }
 
-/** Extrapolates from the chunks that have run in this job. Kept, reused and canceled chunks took none of its time. */
-function timeLeft(job) {
-  const { chunks, usage } = job;
-  const ran = Math.min(usage.chunks_finished, chunks.finished) - (job.reused ?? 0) + chunks.failed;
-  const open = chunks.waiting + chunks.running;
-  // The jobs of a graph may take very different times.
-  const hasEstimate = job.jobs === null && !job.is_held && job.started_at && ran > 0 && open > 0;
-  // On average, a running chunk is half done.
-  return hasEstimate && duration((elapsed(job.started_at) * (open - chunks.running / 2)) / (ran + chunks.running / 2));
+/** Assumes that as many chunks as now keep running, and that those are half done. Time in the queue does not count. */
+function timeLeft({ chunks: { waiting, running }, is_held: isHeld }, secondsPerChunk) {
+  return secondsPerChunk && running > 0 && !isHeld && duration(secondsPerChunk * (waiting / running + 0.5));
 }
 
 /** The job's command and progress. */
-function progress(job) {
+function progress(job, secondsPerChunk) {
   const { chunks } = job;
   const counts = STATES.filter((word) => chunks[word]).map((word) =>
     span(span({ class: `key ${word}` }), `${count(chunks[word])} ${word}`),
   );
-  const left = timeLeft(job);
+  const left = timeLeft(job, secondsPerChunk);
   return [
     job.jobs === null && commandLine(job),
     progressBar(job),
@@ -131,7 +124,7 @@ function facts(job, task) {
       ['Project', job.project],
       ['Requested per chunk', !isGraph && requestText(job)],
       ['In use now', loadText(job)],
-      ['Held so far', usageText(job)],
+      ['Allocated so far', usageText(job)],
       ['Tags', spec?.tag?.join(', ')],
       ['Priority', job.is_urgent ? 'urgent' : job.priority !== 0 && job.priority],
     ]),
@@ -191,6 +184,8 @@ export async function open(main, { parts, query, signal }) {
   // A cluster without a ledger has no tasks.
   const [run] = await getJson(`/result/?job=${job.id}`, signal).catch(() => []);
   const key = crypto.randomUUID();
+  /** The mean duration of the chunks that have run in this job. */
+  let secondsPerChunk = null;
   const [top, why, state, about, inputs] = [div({ class: 'head' }), div(), div(), div(), div()];
   const table = div({ id: 'results' });
   main.append(top, why, state, table, about, inputs);
@@ -199,7 +194,7 @@ export async function open(main, { parts, query, signal }) {
   const explainAgain = throttled(() => isGraph || explain(why, job, signal).finally(explained.resolve), signal, 2000);
   const draw = () => {
     render(top, head(job, key));
-    render(state, progress(job));
+    render(state, progress(job, secondsPerChunk));
     render(about, facts(job, run?.task_id));
     // The progress shows in the tab's title, too.
     const percent = Math.floor((100 * completedChunks(job)) / job.chunks.total);
@@ -215,7 +210,7 @@ export async function open(main, { parts, query, signal }) {
     attempt(() => showInputs(inputs, job, signal));
     // A job of one chunk shows its log at once.
     if (job.chunks.total === 1) return showResult(main, job, numbersOf(job).number(0), signal);
-    return showChunks(table, main, job, query, signal);
+    return showChunks(table, main, job, query, signal, (seconds) => (secondsPerChunk = seconds));
   }
 
   draw();

@@ -33,6 +33,8 @@ export function progressBar({ chunks }) {
 
 export const stateLabel = (word) => span({ class: `state ${word}` }, word);
 
+export const jobState = (job) => [stateLabel(job.state), job.is_held && job.exit === null && [' ', stateLabel('held')]];
+
 export const timeAgo = (at) => (at ? time({ datetime: at, title: localTime(at) }, ago(elapsed(at))) : '');
 
 export const completedChunks = ({ chunks }) => chunks.total - chunks.waiting - chunks.running;
@@ -92,7 +94,7 @@ export function jobTable(jobs, label = 'Jobs, newest first') {
     ['Job', (job) => (isPrivate(job) ? `${job.number}` : a({ href: `#/jobs/${job.number}` }, `${job.number}`)), 'number'],
     ['Command', commandOf, 'wide'],
     ['Owner', (job) => accountName(job.owner)],
-    ['State', (job) => stateLabel(job.state)],
+    ['State', jobState],
     ['Progress', progressOf, 'progress'],
     ['Completed', completed, 'number'],
     ['Duration', (job) => job.started_at && duration(elapsed(job.started_at, job.finished_at)), 'number'],

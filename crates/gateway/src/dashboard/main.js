@@ -43,7 +43,6 @@ function moduleOf([name, id, chunk]) {
 function showCaller() {
   document.querySelector('#caller').textContent = accountName(caller.account) + (mayWrite() ? '' : ', read only');
   document.querySelector('#run').hidden = !mayWrite();
-  document.querySelector('#sign-out').hidden = isPersonal;
 }
 
 async function showUsedViews() {
@@ -80,7 +79,7 @@ async function showView() {
   if (signal.aborted) return;
   document.querySelector('main').replaceWith(main);
   notify('');
-  document.title = `${main.querySelector('h1')?.textContent ?? 'Ziggurat'} · Ziggurat`;
+  document.title = `${main.querySelector('h1')?.textContent ?? 'Error'} · Ziggurat`;
   for (const link of document.querySelectorAll('nav.places a')) {
     const isCurrent = link.hash.slice(2) === parts[0];
     link.ariaCurrent = isCurrent ? 'page' : null;
@@ -143,6 +142,7 @@ prefersDark.addEventListener('change', applyTheme);
 document.querySelector('#switch-theme').onclick = switchTheme;
 document.querySelector('#show-help').onclick = showHelp;
 document.querySelector('#sign-out').onclick = signOut;
+document.querySelector('#sign-out').hidden = isPersonal;
 document.querySelector('#skip').onclick = (event) => {
   // The fragment of the address names the view.
   event.preventDefault();

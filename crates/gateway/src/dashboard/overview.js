@@ -1,6 +1,7 @@
 // The caller's jobs, how full the cluster is, and the cluster as a ziggurat:
 // a terrace per role, a brick per node, and in each worker's brick a light per CPU.
 
+import { getJson } from './api.js';
 import { html, render, stretched, svg } from './element.js';
 import { currentStatus, feed, watch } from './feed.js';
 import { plot, rate } from './history.js';
@@ -149,10 +150,14 @@ export async function open(main, { signal }) {
     );
   };
   const search = myJobs(JOBS_SHOWN);
-  let newest = [];
-  const drawJobs = () => render(jobs, jobTable(newest));
+  let shown = [];
+  const drawJobs = () => render(jobs, jobTable(shown));
   const loadJobs = async () => {
-    newest = (await search.read(signal)).jobs;
+    const [found, unfinished] = await Promise.all([search.read(signal), getJson('/api/v1/jobs?mine=1', signal)]);
+    // In a long queue, the oldest jobs are the ones that run.
+    const isOlder = ({ number }) => number < found.jobs.at(-1)?.number;
+    const running = unfinished.filter((job) => isOlder(job) && job.chunks.running > 0 && job.graph === null);
+    shown = [...found.jobs, ...running.slice(0, JOBS_SHOWN).reverse()];
     drawJobs();
   };
 
@@ -160,7 +165,7 @@ export async function open(main, { signal }) {
   draw(status);
   feed.addEventListener('status', ({ detail }) => draw(detail), { signal });
   watch(loadJobs, signal);
-  watchReasons(() => newest, drawJobs, signal);
+  watchReasons(() => shown, drawJobs, signal);
   // Shares matter only while several accounts compete.
   await watchShares(signal, (rows) => render(shares, rows.length > 1 && section(h2('Shares'), shareTable(rows))));
 }

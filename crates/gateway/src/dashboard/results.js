@@ -11,7 +11,7 @@ import { stateLabel, timeAgo } from './jobs.js';
 import { numericFields } from './metrics.js';
 import { isPicture, thumbnail } from './preview.js';
 import { scatter } from './scatter.js';
-import { compare, count, duration, elapsed, isNumber, plural, shortNumber, size } from './text.js';
+import { compare, count, duration, DURATION_UNITS, elapsed, isNumber, plural, shortNumber, size, SIZE_UNITS } from './text.js';
 
 const { a, b, button, code, div, input, label, li, option, p, search, select, span, th, ul } = html;
 
@@ -30,7 +30,7 @@ const cellText = (value) => (typeof value === 'object' ? JSON.stringify(value) :
 
 function fieldCell(value) {
   if (typeof value !== 'number') return cellText(value);
-  return span({ title: `${value}` }, shortNumber(value));
+  return span({ class: 'number', title: `${value}` }, shortNumber(value));
 }
 
 /** A field of a running chunk's latest line. It is no result, so sorting, filters and the plot do not use it. */
@@ -59,8 +59,8 @@ function shownColumns(columns, link, nameOf) {
   const ofKind = (kind) => columns.filter((column) => column.kind === kind);
   const made = ({ name, kind }, more) => ({ name, kind, title: name, value: ({ cells }) => cells[name], ...more });
   const own = (kind, title, more) => made(ofKind(kind)[0], { title, ...more });
-  const measure = (kind, title, format, soFar) => {
-    const column = own(kind, title, { format, class: 'number' });
+  const measure = (kind, title, format, units, soFar) => {
+    const column = own(kind, title, { format, units, class: 'number' });
     const current = (row) => column.value(row) ?? soFar(row);
     return { ...column, current, cell: (row) => isNumber(current(row)) && format(current(row)) };
   };
@@ -77,15 +77,18 @@ function shownColumns(columns, link, nameOf) {
     return (line || row.state === 'running') && code({ title: line }, line);
   };
   const hasOutputs = (row) => !row.outputs || outputsOf(row).length > 0;
+  // In a wide table, the column with the state is out of sight.
+  const chunkCell = ({ chunk, state }) => a({ href: link(chunk), class: state === 'failed' && 'bad' }, `${chunk}`);
+  const parameterCell = (value) => span({ class: isNumber(value) && 'number' }, value);
 
   return [
-    own('chunk', 'Chunk', { class: 'number', cell: ({ chunk }) => a({ href: link(chunk) }, `${chunk}`) }),
-    ...ofKind('parameter').map((column) => made(column, { class: 'parameter' })),
+    own('chunk', 'Chunk', { class: 'number', cell: chunkCell }),
+    ...ofKind('parameter').map((column) => made(column, { class: 'parameter', cell: ({ cells }) => parameterCell(cells[column.name]) })),
     ...ofKind('field').map(field),
     { title: 'Files', class: 'pictures', cell: (row) => hasOutputs(row) && filesCell(row, link) },
     own('state', 'State', { cell: stateCell, class: 'outcome' }),
-    measure('seconds', 'Duration', duration, (row) => row.started_at && elapsed(row.started_at, row.finished_at)),
-    measure('memory_bytes', 'Memory', size, (row) => row.load?.memory_bytes),
+    measure('seconds', 'Duration', duration, DURATION_UNITS, (row) => row.started_at && elapsed(row.started_at, row.finished_at)),
+    measure('memory_bytes', 'Memory', size, SIZE_UNITS, (row) => row.load?.memory_bytes),
     { ...lastLine, cell: lineCell },
     { title: 'Node', cell: ({ node }) => node && nameOf(node), class: 'outcome' },
     { title: 'Started', cell: (row) => timeAgo(row.started_at), class: 'number' },
@@ -95,14 +98,14 @@ function shownColumns(columns, link, nameOf) {
 /** All columns of the gateway's table, with the titles and the values that are `shown`, and the node. */
 function columnsToFilter(columns, shown, nameOf) {
   const toFilter = ({ name }) => {
-    const { title = name, current } = shown.find((column) => column.name === name) ?? {};
-    return { name, title, value: current ?? (({ cells }) => cells[name]) };
+    const { title = name, current, units } = shown.find((column) => column.name === name) ?? {};
+    return { name, title, units, value: current ?? (({ cells }) => cells[name]) };
   };
   return [...columns.map(toFilter), { name: 'node', title: 'Node', value: ({ node }) => node && nameOf(node) }];
 }
 
 /** Returns the `selected` rows, and an element that says why there are none. */
-function filtered(filter, columns, rows) {
+function filtered(filter, columns, rows, isWhole) {
   let terms;
   try {
     terms = parseFilter(filter, columns, rows);
@@ -112,7 +115,8 @@ function filtered(filter, columns, rows) {
 
   const selected = rows.filter((row) => terms.every(({ test }) => test(row)));
   const unmet = terms.find(({ test }) => !rows.some(test));
-  return { selected, whyEmpty: placeholder(unmet ? `No chunk matches “${unmet.text}”.` : 'No chunk matches all terms.') };
+  const none = isWhole ? 'No chunk' : `None of these ${plural(rows.length, 'row')}`;
+  return { selected, whyEmpty: placeholder(`${none} matches ${unmet ? `“${unmet.text}”` : 'all terms'}.`) };
 }
 
 /** A value that has a place on an axis, as text; otherwise null. */
@@ -231,7 +235,7 @@ export function results(path, query, link, nameOf, reload, signal) {
   }
 
   function draw() {
-    const { selected, whyEmpty } = filtered(filter.value, filterColumns, rows);
+    const { selected, whyEmpty } = filtered(filter.value, filterColumns, rows, isWhole);
     const example = ofKind('parameter')[0]?.name;
     filter.placeholder = example ? `Filter: failed ${example}=…` : 'Filter by state, node or text';
     render(matches, filter.value.trim() !== '' && `${count(selected.length)} of `, plural(rows.length, 'chunk'));

@@ -6,7 +6,7 @@
 import { caller, getJson, mayWrite, postJson, upload } from './api.js';
 import { jobPath } from './chunk.js';
 import { attempt, errorBox, formRow, html, notify, placeholder, render } from './element.js';
-import { accountName, assignments, fromLine, inLine, lines, parseExact, plural, quoted, words } from './text.js';
+import { accountName, assignments, fromLine, inLine, lines, quoted, words } from './text.js';
 
 const { button, code, details, div, form, h1, input, label, output, p, summary, textarea } = html;
 
@@ -34,7 +34,7 @@ const RARE = [
 ];
 const FIELDS = [...COMMON, ...RARE];
 /** A JSON text area for request fields that have no form field of their own. */
-const OTHER = ['other', 'Other fields', '{ "priority": 5 }', 'Any fields of POST /api/v1/jobs, as JSON', parseExact];
+const OTHER = ['other', 'Other fields', '{ "priority": 5 }', 'Any fields of POST /api/v1/jobs, as JSON', parseOther];
 /** Fields for which `zg submit` has no flag. The form does not show them as text. */
 const INTERNAL = [
   ...['entries', 'table', 'places', 'uses', 'submit_dir', 'program', 'program_file', 'in_place_inputs', 'result_names'],
@@ -49,12 +49,28 @@ const hasInternal = (request) => INTERNAL.some((name) => request[name]);
 /** An error that is shown at a field of the form. */
 const fieldError = (field, message) => Object.assign(new Error(message), { field });
 
-function parseJson(field, text) {
+/** Numbers stay as they were typed, as in `1.10`. */
+function parseOther(text) {
+  let other;
   try {
-    return parseExact(text);
+    other = JSON.parse(text, (_, value, context) => (typeof value === 'number' && context ? context.source : value));
   } catch (error) {
-    throw fieldError(field, `This is not JSON: ${error.message}`);
+    throw fieldError('other', `This is not JSON: ${error.message}`);
   }
+  if (other?.constructor !== Object) throw fieldError('other', `Write a JSON object, such as ${OTHER[2]}`);
+  return other;
+}
+
+function parseWords(field, text) {
+  const found = words(text);
+  if (!found) throw fieldError(field, 'A quote is not closed.');
+  return found;
+}
+
+/** Refuses a line such as `export A=1` or `A = 1`, which would set a variable of another name. */
+function checkName(line) {
+  const name = line.split('=')[0];
+  if (line.includes('=') && /\s/.test(name)) throw fieldError('env', `The name “${name}” has a space; use NAME=VALUE`);
 }
 
 /** The values of a field as texts. `write` converts each. */
@@ -103,33 +119,33 @@ function factorField(factor, position) {
       read: (fields) => ({ param: `${column}=${fromLine(fields[name].value.trim())}` }),
     };
   }
-  if (!factor.listed) {
-    const note = factor.stored && `${factor.stored.columns.join(', ')}: the same ${plural(factor.stored.count, 'row')}`;
-    return { row: note && p({ class: 'note' }, note), read: () => factor };
+
+  const { columns, rows } = factor.listed ?? {};
+  if (!rows || rows.flat().some((cell) => /[\0\n\r\u2028\u2029]/.test(cell))) {
+    const names = (columns ?? factor.stored?.columns ?? ['a parameter']).join(', ');
+    return { row: p({ class: 'note' }, `The values of ${names} stay the same.`), read: () => factor };
   }
 
-  const { columns, rows } = factor.listed;
   const isSingle = columns.length === 1;
-  const text = rows.map((cells) => (isSingle && cells[0] ? inLine(cells[0]) : JSON.stringify(isSingle ? '' : cells)));
-  const cellsOf = (line) => (isSingle ? [fromLine(line)] : parseJson(name, line));
+  const lineOf = (cells) => (isSingle ? inLine(cells[0]) || '""' : cells.map(quoted).join(' '));
+  const cellsOf = (line) => (isSingle ? [fromLine(line)] : parseWords(name, line));
+  const help = isSingle ? 'One value per line' : 'One row per line, with spaces between its values, quoted as in a shell';
   return {
-    row: row([name, columns.join(', '), '', 'One row per line', items], text.join('\n')),
+    row: row([name, columns.join(', '), '', help, items], rows.map(lineOf).join('\n')),
     read: (fields) => ({ listed: { columns, rows: lines(fields[name].value).map(cellsOf) } }),
   };
 }
 
 /** The body of the request, without empty fields. Throws a `fieldError` for text that it cannot send. */
 function requestOf(fields, factors) {
-  const body = fields.in_shell.checked ? { shell: fields.command.value } : { command: words(fields.command.value) };
-  if (body.command === null) throw fieldError('command', 'A quote is not closed.');
+  const body = fields.in_shell.checked ? { shell: fields.command.value } : { command: parseWords('command', fields.command.value) };
   if (factors.length > 0) body.table = factors.map(({ read }) => read(fields));
   for (const [name, , , , parse] of FIELDS) {
     const text = fields[name].value.trim();
     if (text) body[name] = parse(text);
   }
 
-  const other = parseJson('other', fields.other.value.trim() || '{}');
-  if (other?.constructor !== Object) throw fieldError('other', `Write a JSON object, such as ${OTHER[2]}`);
+  const other = parseOther(fields.other.value.trim() || '{}');
   const repeated = Object.keys(other).find((name) => Object.hasOwn(body, name));
   if (repeated) throw fieldError('other', `“${repeated}” is also set above. Remove one of them.`);
   return { ...other, ...body };
@@ -148,7 +164,7 @@ function commandLine({ command = [], ...rest }) {
 
 function earlierNote({ number, owner, spec }) {
   if (!spec) return p({ class: 'note' }, `The request of job ${number} cannot be read.`);
-  const text = `The new job belongs to ${accountName(owner)}, like job ${number}. It runs with that account’s secrets and quota.`;
+  const text = `The new job belongs to ${accountName(owner)}, like job ${number}. It uses only that account’s files, secrets and quota.`;
   return owner !== caller.account && p({ class: 'reason' }, text);
 }
 
@@ -176,7 +192,9 @@ export async function open(main, { query, signal }) {
   );
   main.append(whole);
   const fields = whole.elements;
-  fields.input.after(div(picker, label({ class: 'button small', for: 'picker' }, 'Upload a file')));
+  const isOwn = !spec || earlier.owner === caller.account;
+  if (isOwn) fields.input.after(div(picker, label({ class: 'button small', for: 'picker' }, 'Upload a file')));
+  if (factors.length > 0) fields.array.nextSibling.textContent = 'The numbers of the rows to run. Default: all';
 
   const internalInputs = spec?.input?.filter(isInternalInput) ?? [];
   if (spec) fill(fields, { ...spec, input: spec.input?.filter((input) => !isInternalInput(input)) ?? [] });
@@ -194,7 +212,12 @@ export async function open(main, { query, signal }) {
     }
     render(equivalent, line && ['From a shell: ', code(line)]);
   };
-  whole.oninput = draw;
+  /** The gateway's errors do not say which factor is wrong. */
+  let editedFactor = null;
+  whole.oninput = ({ target }) => {
+    if (target.name.startsWith('factor')) editedFactor = target;
+    draw();
+  };
   draw();
 
   picker.onchange = () =>
@@ -209,7 +232,7 @@ export async function open(main, { query, signal }) {
 
   function showError(error) {
     const name = /^\w+/.exec(error.field ?? '')?.[0];
-    const field = name && fields.namedItem(name === 'shell' ? 'command' : name);
+    const field = name && ({ shell: command, param: editedFactor, table: editedFactor }[name] ?? fields.namedItem(name));
     render(problem, errorBox(error));
     (field?.closest('.row') ?? equivalent).after(problem);
     more.open ||= more.contains(problem);
@@ -223,6 +246,7 @@ export async function open(main, { query, signal }) {
     try {
       const request = requestOf(fields, factors);
       const body = spec ? changes(unchanged, request) : request;
+      if ('env' in body) lines(fields.env.value).forEach(checkName);
       if ('input' in body) body.input = [...internalInputs, ...[body.input ?? []].flat()];
       const { number } = await postJson(spec ? `${jobPath(earlier.id)}/changed` : '/api/v1/jobs', body, key);
       location.hash = `#/jobs/${number}`;

@@ -49,7 +49,7 @@ async function getResults(filter, after, signal) {
 const newKey = () => ({ 'Idempotency-Key': crypto.randomUUID() });
 
 function nameAndValue(line) {
-  if (!line.includes('=')) throw new Error(`Parameters: “${line}” has no value; use NAME=VALUE`);
+  if (!/^[^\s=]+=/.test(line)) throw new Error(`Parameters: “${line}” does not have the form NAME=VALUE`);
   return line.split(/=(.*)/s, 2);
 }
 

@@ -3,6 +3,10 @@
 const grouped = new Intl.NumberFormat('en');
 const UNITS = ['bytes', 'KiB', 'MiB', 'GiB', 'TiB', 'PiB'];
 
+/** The units in which `size` and `duration` write, with their bytes and seconds. */
+export const SIZE_UNITS = new Map(UNITS.map((unit, power) => [unit, 1024 ** power]));
+export const DURATION_UNITS = new Map(Object.entries({ µs: 1e-6, ms: 1e-3, s: 1, min: 60, h: 3600, d: 86_400 }));
+
 export const count = (number) => grouped.format(number);
 
 /** `1 file`, `2 files`. */
@@ -13,12 +17,6 @@ export const accountName = (account) => account ?? 'operator';
 
 /** Makes a sentence of a message of the gateway. */
 export const sentence = (message) => `${message.charAt(0).toUpperCase()}${message.slice(1).replace(/\.$/, '')}.`;
-
-/** Parses JSON. An integer that a float would round, such as a seed of 64 bits, becomes a string. */
-export function parseExact(text) {
-  const isRounded = (value, source) => typeof value === 'number' && !Number.isSafeInteger(value) && /^-?\d+$/.test(source);
-  return JSON.parse(text, (_, value, context) => (isRounded(value, context?.source) ? context.source : value));
-}
 
 export const isNumber = (value) => `${value}`.trim() !== '' && Number.isFinite(Number(`${value}`));
 
@@ -90,8 +88,8 @@ export function words(line) {
   return quote ? null : found;
 }
 
-/** Quotes a word for a shell if necessary. */
-export const quoted = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`);
+/** Quotes a word for a shell if necessary. A placeholder needs no quotes, and `--shell` refuses them. */
+export const quoted = (word) => (/^([\w@%+=:,./-]|\{(#|\w+(\.\w+)?)\})+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`);
 
 /** The lines of a text, trimmed, without empty ones. */
 export const lines = (text) => text.match(/\S.*\S|\S/g) ?? [];
