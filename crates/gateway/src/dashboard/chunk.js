@@ -33,6 +33,9 @@ const CAUSES = {
   policy: 'Its worker refused to run it, or to keep its outputs.',
 };
 
+/** The paths of the inputs that `zg` and Python add for their own use, such as the workspace. */
+export const INTERNAL_INPUT = /^\.(zg|ziggurat)\//;
+
 export const jobPath = (job) => `/api/v1/jobs/${encodeURIComponent(job)}`;
 
 /** Reads the fields of a job that can change. */

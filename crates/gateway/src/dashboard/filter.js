@@ -2,7 +2,7 @@
 //
 // A term that cannot be understood is an error. Otherwise its empty or complete table would look like an answer.
 
-import { compare, shortNumber } from './text.js';
+import { cellText, compare, shortNumber } from './text.js';
 
 /** @typedef {{ name: string, title: string, value: (row: object) => unknown, units?: Map<string, number> }} Column */
 /** @typedef {{ text: string, test: (row: object) => boolean }} Term */
@@ -25,8 +25,7 @@ const unquoted = (word) => (/^["']/.test(word) ? word.slice(1, -1) : word);
  */
 function textOf(column, row) {
   const value = column.value(row) ?? null;
-  if (value === null) return null;
-  return typeof value === 'object' ? JSON.stringify(value) : `${value}`;
+  return value === null ? null : cellText(value);
 }
 
 /**

@@ -1,7 +1,7 @@
 // One job: its owner, its requested and used resources, its progress, and its chunks. For a graph: its jobs.
 
 import { downloadUrl, getJson, getPage, mayWrite, owns, postJson } from './api.js';
-import { commandLine, filledPath, jobPath, numbersOf, readBrief, showResult } from './chunk.js';
+import { commandLine, filledPath, INTERNAL_INPUT, jobPath, numbersOf, readBrief, showResult } from './chunk.js';
 import { showChunks } from './chunks.js';
 import { actionButton, attempt, confirmed, copyButton, definitions, html, render } from './element.js';
 import { explain, isStalled } from './explanation.js';
@@ -15,8 +15,6 @@ const { a, code, details, div, h1, li, p, span, summary, ul } = html;
 
 /** Number of inputs loaded at first. The rest are loaded on demand. */
 const INPUTS_SHOWN = 12;
-/** The inputs that `zg` and Python add for their own use, such as the rows of a table. */
-const INTERNAL_INPUT = /^\.(zg|ziggurat)\//;
 /** The view waits this long for its explanation, which would otherwise push the rest down when it arrives. */
 const EXPLANATION_WAIT_MS = 1000;
 

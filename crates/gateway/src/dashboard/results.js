@@ -11,7 +11,7 @@ import { stateLabel, timeAgo } from './jobs.js';
 import { numericFields } from './metrics.js';
 import { isPicture, thumbnail } from './preview.js';
 import { scatter } from './scatter.js';
-import { compare, count, duration, DURATION_UNITS, elapsed, isNumber, plural, shortNumber, size, SIZE_UNITS } from './text.js';
+import { cellText, compare, count, duration, DURATION_UNITS, elapsed, isNumber, plural, shortNumber, size, SIZE_UNITS } from './text.js';
 
 const { a, b, button, code, div, input, label, li, option, p, search, select, span, th, ul } = html;
 
@@ -25,8 +25,6 @@ const EXTREMES_MAX = 3;
 
 // A row is a chunk with its `cells`. A column has a `name`, which the gateway can sort by, a `title`, the `value` of a row,
 // and optionally another `cell` to show.
-
-const cellText = (value) => (typeof value === 'object' ? JSON.stringify(value) : `${value}`);
 
 function fieldCell(value) {
   if (typeof value !== 'number') return cellText(value);

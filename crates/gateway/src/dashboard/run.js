@@ -4,7 +4,7 @@
 // that the user has changed. The gateway adds them to the stored request, so no other value passes through a field.
 
 import { caller, getJson, mayWrite, postJson, upload } from './api.js';
-import { jobPath } from './chunk.js';
+import { INTERNAL_INPUT, jobPath } from './chunk.js';
 import { attempt, errorBox, formRow, html, notify, placeholder, render } from './element.js';
 import { accountName, assignments, fromLine, inLine, lines, quoted, words } from './text.js';
 
@@ -41,9 +41,7 @@ const INTERNAL = [
   ...['stores', 'destination', 'withholds_stdin', 'slurm', 'stack_limit', 'inherited'],
 ];
 
-/** The inputs that `zg` and Python add for their own use, such as the workspace. */
-const isInternalInput = (input) => /^[^:]*:\.(zg|ziggurat)\//.test(input);
-
+const isInternalInput = (input) => INTERNAL_INPUT.test(input.slice(input.indexOf(':') + 1));
 const hasInternal = (request) => INTERNAL.some((name) => request[name]);
 
 /** An error that is shown at a field of the form. */

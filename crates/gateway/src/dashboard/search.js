@@ -6,7 +6,6 @@ import { getPage } from './api.js';
 
 /** @typedef {{ number: number }} Job */
 /** @typedef {{ matches: (job: Job) => boolean, mayMatch: (job: Job) => boolean }} JobFilter */
-/** @typedef {{ below: number, limit: number }} PageRequest */
 
 const PAGE_ROWS_MAX = 1000;
 
@@ -66,10 +65,7 @@ export class JobSearch {
     return { jobs: found, hasMore: false };
   }
 
-  /**
-   * @param {number} below
-   * @returns {PageRequest}
-   */
+  /** @param {number} below */
   #pageBelow(below) {
     const { highest, lowest, candidates } = this.#known;
     if (below > highest + 1 || below <= lowest) return { below, limit: PAGE_ROWS_MAX };

@@ -131,7 +131,6 @@ async function showTask(main, id, after, signal) {
     attempt(async () => {
       await postJson(`/task/${id}/refresh/`, { repository: repository.value.trim() });
       repository.value = '';
-      await load();
     });
   };
   const remove = () =>

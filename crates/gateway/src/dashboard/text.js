@@ -18,6 +18,8 @@ export const accountName = (account) => account ?? 'operator';
 /** Makes a sentence of a message of the gateway. */
 export const sentence = (message) => `${message.charAt(0).toUpperCase()}${message.slice(1).replace(/\.$/, '')}.`;
 
+export const cellText = (value) => (typeof value === 'object' ? JSON.stringify(value) : `${value}`);
+
 export const isNumber = (value) => `${value}`.trim() !== '' && Number.isFinite(Number(`${value}`));
 
 /** Rounds all numbers alike, so that they keep their order. One that has lost digits keeps its trailing zeros. */
