@@ -143,6 +143,19 @@ def test_runs_failed_chunks_once_and_estimates_without_the_kept_ones(person, dev
 
 
 @pytest.mark.ci
+def test_estimates_from_the_duration_of_the_chunks_that_have_run(person, dev):
+    with dev.operator.machine.hold() as wait:
+        script = f"test $ZG_CHUNK = 1 && sleep 1 || {wait}"
+        number = dev.operator.ok(f"zg -q submit --no-input --array 1-4 -j 1 --shell '{script}'")
+        person.go(f"jobs/{number.strip()}")
+        person.sees("2 waiting", "1 finished", "Estimated time left")
+        shown = float(person.texts(".counts .quiet")[0].split()[-2])
+
+    first = dev.operator.json(f"table {number.strip()}", "rows")[0]
+    assert shown == pytest.approx(2.5 * first["seconds"], rel=0.1)
+
+
+@pytest.mark.ci
 def test_sorts_from_the_first_row_and_keeps_the_view_of_the_table(person, dev):
     number = dev.operator.ok(f"zg -q submit --hold --no-input --array 1-300 {LOSS}").strip()
     person.go(f"jobs/{number}?sort=loss")

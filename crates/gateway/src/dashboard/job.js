@@ -18,6 +18,10 @@ const INPUTS_SHOWN = 12;
 /** The view waits this long for its explanation, which would otherwise push the rest down when it arrives. */
 const EXPLANATION_WAIT_MS = 1000;
 
+/** The rate of short chunks is measured over this time, and needs this many chunks. */
+const RATE_SPAN_MS = 10_000;
+const RATE_CHUNKS_MIN = 20;
+
 const jobLink = (number) => a({ href: `#/jobs/${number}` }, `${number}`);
 
 /** Shows `each:5` as “each of 5”. */
@@ -91,22 +95,37 @@ function usageText({ usage }) {
   ]);
 }
 
-/** Assumes that as many chunks as now keep running, and that those are half done. Time in the queue does not count. */
-function timeLeft({ chunks: { waiting, running }, is_held: isHeld }, secondsPerChunk) {
-  return secondsPerChunk && running > 0 && !isHeld && duration(secondsPerChunk * (waiting / running + 0.5));
+/**
+ * Returns a function from a job's latest state to its seconds left, if they are known. Time in the queue does not count.
+ * `meanSeconds` returns the mean duration of its chunks.
+ */
+function estimator(meanSeconds) {
+  let samples = [];
+  return ({ chunks: { waiting, running, finished, failed }, reused, is_held: isHeld }) => {
+    const now = { at: performance.now(), ran: finished + failed - (reused ?? 0) };
+    samples = running > 0 && !isHeld ? [...samples.filter(({ at }) => now.at - at < RATE_SPAN_MS), now] : [];
+    if (samples.length === 0) return null;
+
+    // The time between very short chunks exceeds their duration, so only their rate tells.
+    const [first] = samples;
+    const ended = now.ran - first.ran;
+    const isFast = meanSeconds() !== null && meanSeconds() < 1 && ended >= RATE_CHUNKS_MIN;
+    if (isFast) return ((now.at - first.at) / 1000 / ended) * (waiting + running);
+    // On average, a running chunk is half done.
+    return meanSeconds() && meanSeconds() * (waiting / running + 0.5);
+  };
 }
 
 /** The job's command and progress. */
-function progress(job, secondsPerChunk) {
+function progress(job, secondsLeft) {
   const { chunks } = job;
   const counts = STATES.filter((word) => chunks[word]).map((word) =>
     span(span({ class: `key ${word}` }), `${count(chunks[word])} ${word}`),
   );
-  const left = timeLeft(job, secondsPerChunk);
   return [
     job.jobs === null && commandLine(job),
     progressBar(job),
-    p({ class: 'counts' }, counts, left && span({ class: 'quiet' }, `Estimated time left ${left}`)),
+    p({ class: 'counts' }, counts, secondsLeft > 0 && span({ class: 'quiet' }, `Estimated time left ${duration(secondsLeft)}`)),
   ];
 }
 
@@ -184,6 +203,7 @@ export async function open(main, { parts, query, signal }) {
   const key = crypto.randomUUID();
   /** The mean duration of the chunks that have run in this job. */
   let secondsPerChunk = null;
+  const secondsLeft = estimator(() => secondsPerChunk);
   const [top, why, state, about, inputs] = [div({ class: 'head' }), div(), div(), div(), div()];
   const table = div({ id: 'results' });
   main.append(top, why, state, table, about, inputs);
@@ -192,7 +212,7 @@ export async function open(main, { parts, query, signal }) {
   const explainAgain = throttled(() => isGraph || explain(why, job, signal).finally(explained.resolve), signal, 2000);
   const draw = () => {
     render(top, head(job, key));
-    render(state, progress(job, secondsPerChunk));
+    render(state, progress(job, secondsLeft(job)));
     render(about, facts(job, run?.task_id));
     // The progress shows in the tab's title, too.
     const percent = Math.floor((100 * completedChunks(job)) / job.chunks.total);
