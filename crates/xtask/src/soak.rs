@@ -59,7 +59,7 @@ const PARTS: &[Part] = &[
     },
     Part {
         name: "docker",
-        summary: "containers in a real Docker",
+        summary: "containers in a real Docker, and the files of each kind of worker",
         run: docker,
     },
     Part {
@@ -94,7 +94,7 @@ const PARTS: &[Part] = &[
     },
 ];
 
-const DOCKER: &str = "test(soak::docker::)";
+const DOCKER: &str = "test(/soak::(docker|probe)::/)";
 const SERVERS: &str = "test(soak::servers::)";
 
 const JAVA: Software = program("java", "default-jre-headless");

@@ -12,14 +12,14 @@ use crate::containers::{expect_images_run, use_docker};
 use crate::support::{Dev, command_lines, signal, until, wait_until};
 
 /// A Docker Engine. Dropping it stops the daemon and all of its containers.
-struct Engine {
+pub struct Engine {
     daemon: Child,
-    socket: PathBuf,
+    pub socket: PathBuf,
     _directory: tempfile::TempDir,
 }
 
 impl Engine {
-    fn start() -> Self {
+    pub fn start() -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let engine = Self {
             daemon: Self::daemon(directory.path()),
