@@ -92,14 +92,8 @@ impl ContainerPlan {
 
     /// Mounts `/zg`, the directories in it, and `/tmp`.
     fn add_slot(&mut self, mounts: &Mounts, slot: &Path) {
-        // With inputs, crun starts with an overlay mounted in the container's directory; see
-        // `sandbox::container`.
-        let overlay = mounts.machine_overlay.as_ref();
-        let zg = match overlay {
-            Some(overlay) => overlay.clone(),
-            None if mounts.inputs.is_none() || mounts.copy.is_some() => slot.join("zg"),
-            None => slot.join(CONTAINER).join("zg"),
-        };
+        let overlay = mounts.machine_overlay.clone();
+        let zg = overlay.unwrap_or_else(|| slot.join("zg"));
         self.mount_writable(zg.clone(), SLOT);
         if mounts.is_read_only {
             self.mount_read_only(zg.join("work"), WORK_DIRECTORY);
@@ -107,8 +101,7 @@ impl ContainerPlan {
 
         // An engine that cannot see the overlay would silently use its empty mount point. This path
         // is missing there, so the engine fails instead.
-        let tmp = overlay.map_or_else(|| slot.join("zg/tmp"), |overlay| overlay.join("tmp"));
-        self.mount_writable(tmp, "/tmp");
+        self.mount_writable(zg.join("tmp"), "/tmp");
 
         if let Some(inputs) = &mounts.inputs {
             self.mount_read_only(inputs.join(&mounts.project_place), "/zg/in");

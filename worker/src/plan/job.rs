@@ -48,11 +48,11 @@ impl Isolation {
 /// The mechanism that gives a run with inputs its own working directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum WorkLayer {
-    /// An overlay in the namespace of its sandbox or of its container.
+    /// An overlay in the namespace of its sandbox.
     #[default]
     Overlay,
-    /// An overlay on the machine, at `overlay_of`. For a run without a sandbox, and for a Docker
-    /// Engine, which mounts only the machine's directories.
+    /// An overlay on the machine, at `overlay_of`. For a run without a sandbox, and for a
+    /// container, whose namespace is gone when its files are packed.
     MachineOverlay,
     /// Copies in the slot.
     Copies,
@@ -133,8 +133,6 @@ impl JobPlan {
             // Only copies can be adapted to another path.
             _ if moves_files(spec) || !host.has_overlay => WorkLayer::Copies,
             Isolation::Sandbox(_) => WorkLayer::Overlay,
-            // Checkpoints are saved and restored outside the container's namespace.
-            Isolation::Crun if spec.outputs.checkpoint_ms.is_none() => WorkLayer::Overlay,
             _ if host.is_root => WorkLayer::MachineOverlay,
             Isolation::None | Isolation::Crun | Isolation::Docker => WorkLayer::Copies,
         };

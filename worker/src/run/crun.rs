@@ -68,7 +68,7 @@ fn prepare(at: &Path, root: &Path, points: &Path, settings: &[u8]) -> io::Result
     let is_made = leads("lower", root) && leads("points", points) && !at.join(SETTINGS).exists();
     if !is_made {
         remove_tree(at)?;
-        for name in ["", "upper", "work", "root", "zg"] {
+        for name in ["", "upper", "work", "root"] {
             fs::create_dir(at.join(name))?;
         }
         symlink(root, at.join("lower"))?;

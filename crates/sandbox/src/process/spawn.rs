@@ -74,7 +74,6 @@ pub(crate) fn launch(
             .groups
             .for_container(as_path(container.to_bytes()), start.shown_memory)
             .map_err(|error| StartError::of_slot(&error))?;
-        let needs_overlay = start.copy.is_none() && start.machine_overlay.is_none();
         let launch = ContainerLaunch {
             program: &program,
             arguments: &arguments,
@@ -83,7 +82,6 @@ pub(crate) fn launch(
             has_terminal: start.has_terminal(),
             directory: container,
             groups: &groups,
-            inputs: start.inputs.as_deref().filter(|_| needs_overlay),
         };
         return launch.start().map_err(|(step, errno)| match step {
             LaunchStep::Isolate => {
