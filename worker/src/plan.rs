@@ -11,22 +11,19 @@
 pub(crate) mod chunk;
 pub(crate) mod command;
 pub(crate) mod container;
-pub(crate) mod copy_paths;
 mod environment;
 pub(crate) mod error;
+pub(crate) mod files;
 pub(crate) mod host;
 pub(crate) mod job;
-pub(crate) mod limits;
 pub(crate) mod live;
 pub(crate) mod machine;
-pub(crate) mod mounts;
-pub(crate) mod outputs;
 pub(crate) mod places;
-mod planner;
+pub(crate) mod planner;
 pub(crate) mod run;
 pub(crate) mod slot;
 pub(crate) mod staged;
-pub(crate) mod streams;
+mod streams;
 #[cfg(test)]
 mod tests;
 pub(crate) mod workspace;

@@ -2,19 +2,17 @@
 //! starts them.
 
 pub(crate) mod container;
-pub(crate) mod copies;
 mod crun;
 pub(crate) mod current_run;
 mod docker;
 pub(crate) mod entering;
 pub(crate) mod error;
-mod execute;
 pub(crate) mod files_helper;
+mod inputs;
 pub(crate) mod last_save;
 mod ports;
 pub(crate) mod record;
 pub(crate) mod slot;
-mod slot_process;
 pub(crate) mod slots;
 
 use std::collections::BTreeMap;
@@ -41,10 +39,11 @@ use crate::host::{machine_name, missing_capabilities};
 use crate::mount::Mount;
 use crate::plan::host::Host;
 use crate::plan::job::JobPlan;
-use crate::plan::outputs::Outputs;
+use crate::plan::planner::Planner;
 use crate::plan::run::{RunPlan, SessionPlan};
 use crate::plan::slot::SlotNeeds;
 use crate::stage::hidden::hidden_paths;
+use current_run::Packing;
 use error::ProgramError;
 use slots::SlotPool;
 
@@ -151,12 +150,8 @@ impl RunState {
         plan.expect("the core refers to known jobs only").clone()
     }
 
-    /// Plans the run of a slot that is ready. Returns the command for its slot process, and what to
-    /// collect afterwards.
-    pub(crate) fn prepare_run(
-        &mut self,
-        index: SlotIndex,
-    ) -> Result<(StartProgram, Outputs), ProgramError> {
+    /// Plans the run of a slot that is ready, and returns the command for its slot process.
+    pub(crate) fn prepare_run(&mut self, index: SlotIndex) -> Result<StartProgram, ProgramError> {
         let slot = self.slots.at(index);
         let current = slot.current.as_ref().expect("the slot has a run");
         let edits = match current.image {
@@ -165,17 +160,29 @@ impl RunState {
         };
 
         let staged = current.staged_inputs(&self.host.directory);
-        let plan = RunPlan::new(&self.host, &current.run, &staged, &slot.place(&self.gpus))?;
-        let (start, outputs) =
-            execute::prepare_run(plan, &slot.path, &self.host.directory, &edits)?;
-
-        let start = StartProgram {
-            run: current.run.id,
+        let place = slot.place(&self.gpus);
+        let plan = RunPlan::new(&Planner::new(&self.host, &current.run, &staged, &place))?;
+        let mut start = StartProgram {
             changes: slot.changes,
             lease_end: current.lease_end,
-            ..start
+            ..plan.start
         };
-        Ok((start, outputs))
+        if let Some(container) = &plan.container {
+            container::create(
+                container,
+                &mut start,
+                &slot.path,
+                &self.host.directory,
+                &edits,
+            )?;
+        }
+
+        self.slots.current(index).packing = Packing {
+            user: start.user.clone(),
+            files: start.files.clone(),
+            may_be_in_slot: plan.may_pack_in_slot,
+        };
+        Ok(start)
     }
 
     /// Returns the command that starts a session (`zg job shell`) beside the program of a slot.
@@ -189,15 +196,31 @@ impl RunState {
         let current = slot.current.as_ref().expect("the slot has a run");
         let staged = current.staged_inputs(&self.host.directory);
         let place = slot.place(&self.gpus);
-        let plan = SessionPlan::new(&self.host, &current.run, &staged, &place, command)?;
+        let planner = Planner::new(&self.host, &current.run, &staged, &place);
 
-        let connected = command
+        let mut start = match SessionPlan::new(&planner, command)? {
+            SessionPlan::InSlot(start) => *start,
+            SessionPlan::InContainer {
+                runtime,
+                words,
+                variable,
+            } => {
+                let has_terminal = command.terminal.is_some();
+                container::join(
+                    &runtime,
+                    session,
+                    words,
+                    &variable,
+                    has_terminal,
+                    &slot.path,
+                )?
+            }
+        };
+        start.run = current.run.id;
+        start.streams.connected = command
             .terminal
             .map_or(Connected::Pipes, Connected::Terminal);
-        Ok(StartProgram {
-            run: current.run.id,
-            ..execute::prepare_session(plan, session, connected, &slot.path)?
-        })
+        Ok(start)
     }
 
     /// The user of a job's programs. The user database may be slow, so it is read once for each

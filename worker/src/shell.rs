@@ -447,7 +447,7 @@ impl Shell {
             Action::RemoveJob { job } => {
                 self.jobs.remove(&job);
                 self.runs.remove_job(job);
-                self.discard_idle_copies(|copy| copy.job == job);
+                self.discard_idle_copies(Some(job));
                 self.inputs.stage_failures.remove(&job);
                 self.release_inputs(job);
                 self.discard(&self.directory.job(job));

@@ -49,7 +49,7 @@ fn a_run_beyond_its_memory_limit_is_killed_with_all_its_processes() {
     let slot_process = slot.pid();
 
     let mut start = dir.script(&format!("{TAKE}; take 200000000; sleep 1000"));
-    start.memory = Some(64 * MIB);
+    start.limits.memory = Some(64 * MIB);
     let over = run(&mut slot, start);
     assert_eq!(over.end, RunEnd::OutOfMemory);
     assert!(
@@ -58,7 +58,7 @@ fn a_run_beyond_its_memory_limit_is_killed_with_all_its_processes() {
     );
 
     let mut start = dir.script(&format!("{TAKE}; take 20000000"));
-    start.memory = Some(64 * MIB);
+    start.limits.memory = Some(64 * MIB);
     let within = run(&mut slot, start);
     assert_eq!(
         (within.end, within.memory_peak_bytes),
@@ -83,7 +83,7 @@ fn an_out_of_memory_kill_counts_even_if_the_program_exits_with_0() {
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let mut start = dir.script(&format!("{TAKE}; take 200000000; exit 0"));
-    start.memory = Some(32 * MIB);
+    start.limits.memory = Some(32 * MIB);
     assert_eq!(run(&mut slot, start).end, RunEnd::OutOfMemory);
 }
 
@@ -97,7 +97,7 @@ fn the_kernel_kills_a_process_of_the_run_and_not_the_slot_process() {
         // The slot process has the program's OOM score until it is scheduled again after the start.
         let wait = "while [ $(cat /proc/$PPID/oom_score_adj) = 1000 ]; do :; done";
         let mut start = dir.script(&format!("{wait}; while :; do sleep 1000 & done"));
-        start.memory = Some(ABOVE_SLOT_PROCESS);
+        start.limits.memory = Some(ABOVE_SLOT_PROCESS);
         assert_eq!(run(&mut slot, start).end, RunEnd::OutOfMemory);
     }
     // On a busy machine, killed processes may take longer to end than the slot process waits before
@@ -118,7 +118,7 @@ fn leftover_in_memory_files_do_not_kill_the_slot_process() {
     let mut start = dir.script(&format!(
         "head -c 100000000 /dev/zero >{path}; exec tail -c +1 {path} | tail >{path}2"
     ));
-    start.memory = Some(ABOVE_SLOT_PROCESS);
+    start.limits.memory = Some(ABOVE_SLOT_PROCESS);
     let ended = run(&mut slot, start).end;
     // The slot process itself needs memory to receive the next command.
     let long = vec![b'x'; 100_000];
@@ -135,7 +135,7 @@ fn an_out_of_memory_kill_between_two_runs_does_not_count_for_the_second() {
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let mut start = dir.script("exit 0");
-    start.memory = Some(ABOVE_SLOT_PROCESS);
+    start.limits.memory = Some(ABOVE_SLOT_PROCESS);
     assert_eq!(run(&mut slot, start).end, RunEnd::Code(0));
 
     // This process stands for one that has outlived the main process of the first run.
@@ -157,7 +157,7 @@ fn a_memory_limit_below_the_current_usage_fails_the_start() {
     let groups = some_groups(node);
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let mut start = dir.script("exit 0");
-    start.memory = Some(1);
+    start.limits.memory = Some(1);
     slot.start(start).expect("short enough");
     let error = match report(&mut slot) {
         SlotReport::Failed { error, .. } => error,

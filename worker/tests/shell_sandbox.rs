@@ -1,6 +1,5 @@
 //! Programs are isolated in a sandbox, whether the worker runs as root or as an ordinary user.
 
-use std::ffi::CString;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
 use std::path::{Path, PathBuf};
@@ -8,7 +7,9 @@ use std::process::Command;
 
 use crate::site::slot_dir::{EXECUTABLE, SlotDir, end, failure, install, run, started, string};
 use crate::site::{Site, TIMEOUT, children, wait_until, words};
-use sandbox::{SlotLink, SlotSettings, StartProgram};
+use sandbox::{
+    BackendOrder, Mount, OverlayOrder, RunFiles, SlotLink, SlotSettings, Source, StartProgram,
+};
 use wire::job::{Input, Invocation, JobInputs, JobOutputs, JobSpec};
 use wire::{ArraySpec, Cause, SandboxLevel};
 use worker::core::RunEnd;
@@ -86,13 +87,12 @@ impl Sandboxed {
             executable = dir.file("run", &text, 0o755);
             give(dir.directory.path());
         }
-        let path = |path: &Path| string(path.as_os_str().as_encoded_bytes());
-        let directory = path(dir.directory.path());
+        let directory = dir.directory.path().to_owned();
         let settings = SlotSettings {
             level,
             directory,
             is_foreign,
-            hidden: vec![path(&dir.path("keys"))],
+            hidden: vec![dir.path("keys")],
             group: Vec::new(),
             namespaces: None,
         };
@@ -113,8 +113,33 @@ impl Sandboxed {
     }
 
     /// The path on the machine of a file in the slot's directory.
-    fn path(&self, name: &str) -> CString {
-        string(self.dir.path(name).as_os_str().as_encoded_bytes())
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path(name)
+    }
+
+    /// A script that finds the files of `job` in an overlay.
+    fn script_with_inputs(&mut self, script: &str) -> StartProgram {
+        let inputs = self.path("job");
+        let files = RunFiles {
+            backend: BackendOrder::Overlay(OverlayOrder {
+                at: "/zg".into(),
+                layers: Vec::new(),
+            }),
+            mounts: vec![Mount::new("/zg/in", Source::Inputs(inputs.clone()), "work").read_only()],
+            inputs: Some(inputs),
+            ..RunFiles::default()
+        };
+        StartProgram {
+            files,
+            ..self.script(script)
+        }
+    }
+
+    /// Makes a file of `job` the standard input of a program.
+    fn reading(&self, input: &str, mut start: StartProgram) -> StartProgram {
+        start.streams.stdin_inputs = Some(self.path("job"));
+        start.streams.stdin = Some(input.into());
+        start
     }
 
     /// Runs a script that must succeed, and returns its output.
@@ -226,18 +251,13 @@ fn the_search_for_a_program_reveals_no_hidden_file(mut sandboxed: Sandboxed) {
 
 test_at_both_levels!(standard_input_is_a_file_that_cannot_be_changed);
 fn standard_input_is_a_file_that_cannot_be_changed(mut sandboxed: Sandboxed) {
-    let start = StartProgram {
-        stdin_files: Some(sandboxed.path("job")),
-        stdin: string("work/a.txt"),
-        ..sandboxed.script("cat; echo b > /dev/stdin; cat /dev/stdin; readlink /proc/self/fd/0")
-    };
+    let start =
+        sandboxed.script("cat; echo b > /dev/stdin; cat /dev/stdin; readlink /proc/self/fd/0");
+    let start = sandboxed.reading("work/a.txt", start);
     assert_eq!(sandboxed.run(start), "a\na\n/work/a.txt\n");
 
-    let start = StartProgram {
-        stdin_files: Some(sandboxed.path("job")),
-        stdin: string("work"),
-        ..sandboxed.script("true")
-    };
+    let start = sandboxed.script("true");
+    let start = sandboxed.reading("work", start);
     let (_, message) = failure(&mut sandboxed.slot, start);
     assert!(message.contains("Is a directory"), "{message}");
 }
@@ -265,18 +285,14 @@ fn expect_hidden_streams_refused(mut sandboxed: Sandboxed) {
         string(format!("/proc/{}/cmdline", std::process::id())),
         string("/proc/self/environ"),
         string("/proc/self/comm"),
-        string(shared.path().as_os_str().as_encoded_bytes()),
+        shared.path().to_owned(),
     ];
 
     for path in hidden {
-        let reads = StartProgram {
-            stdin_file: Some(path.clone()),
-            ..sandboxed.script("true")
-        };
-        let writes = StartProgram {
-            stdout_file: Some(path),
-            ..sandboxed.script("true")
-        };
+        let mut reads = sandboxed.script("true");
+        reads.streams.stdin = Some(path.clone());
+        let mut writes = sandboxed.script("true");
+        writes.streams.stdout_file = Some(path);
         for start in [reads, writes] {
             let (_, message) = failure(&mut sandboxed.slot, start);
             assert!(message.contains("Permission denied"), "{message}");
@@ -287,12 +303,10 @@ fn expect_hidden_streams_refused(mut sandboxed: Sandboxed) {
 
 test_at_both_levels!(a_stream_below_tmp_is_a_file_of_the_machine);
 fn a_stream_below_tmp_is_a_file_of_the_machine(mut sandboxed: Sandboxed) {
-    let start = StartProgram {
-        stdin_file: Some(sandboxed.path("job/work/a.txt")),
-        stdout_file: Some(sandboxed.path("log")),
-        stderr_file: Some(string("/dev/null")),
-        ..sandboxed.script("cat")
-    };
+    let mut start = sandboxed.script("cat");
+    start.streams.stdin = Some(sandboxed.path("job/work/a.txt"));
+    start.streams.stdout_file = Some(sandboxed.path("log"));
+    start.streams.stderr_file = Some("/dev/null".into());
     sandboxed.run(start);
 
     let log = fs::read_to_string(sandboxed.dir.path("log")).expect("it is there");
@@ -320,13 +334,11 @@ fn a_symlink_below_tmp_is_resolved_inside_the_sandbox(mut sandboxed: Sandboxed) 
 
 test_at_both_levels!(inputs_are_in_the_working_directory_and_changes_stay_in_the_slot);
 fn inputs_are_in_the_working_directory_and_changes_stay_in_the_slot(mut sandboxed: Sandboxed) {
-    let inputs = string(sandboxed.dir.path("job").as_os_str().as_encoded_bytes());
     let change = "cat a.txt sub/b.txt; echo more >>a.txt; rm sub/b.txt; touch sub/new; mv a.txt /tmp/x
             mv /tmp/x ../out/a.txt; ls -R; cat /zg/in/a.txt; echo x 2>/dev/null >/zg/in/a.txt || echo read-only";
     let start = StartProgram {
-        inputs: Some(inputs.clone()),
         changes: 1,
-        ..sandboxed.script(change)
+        ..sandboxed.script_with_inputs(change)
     };
     assert_eq!(
         sandboxed.run(start),
@@ -348,9 +360,8 @@ fn inputs_are_in_the_working_directory_and_changes_stay_in_the_slot(mut sandboxe
     }
     for changes in [2, 2, 3] {
         let start = StartProgram {
-            inputs: Some(inputs.clone()),
             changes,
-            ..sandboxed.script("cat a.txt sub/*")
+            ..sandboxed.script_with_inputs("cat a.txt sub/*")
         };
         assert_eq!(sandboxed.run(start), "a\nb\n");
     }
@@ -397,19 +408,16 @@ fn a_run_that_ignores_signals_ends_with_a_kill(mut sandboxed: Sandboxed) {
 
 test_at_both_levels!(a_directory_of_the_machine_below_tmp_is_visible_if_the_job_runs_there);
 fn a_directory_of_the_machine_below_tmp_is_visible_if_the_job_runs_there(mut sandboxed: Sandboxed) {
-    let path = sandboxed.dir.path("job/work");
-    let directory = string(path.as_os_str().as_encoded_bytes());
+    let directory = sandboxed.path("job/work");
     let start = StartProgram {
         directory: directory.clone(),
         ..sandboxed.script("cat a.txt; ls -A /tmp | wc -l")
     };
     assert_eq!(sandboxed.run(start), "a\n1\n");
     let script = "cat a.txt; ls ../..; ls ../../keys | wc -l";
-    let start = StartProgram {
-        host_tmp: true,
-        directory,
-        ..sandboxed.script(script)
-    };
+    let mut start = sandboxed.script(script);
+    start.directory = directory;
+    start.files.host_tmp = true;
     let output = sandboxed.run(start);
     assert!(
         output.starts_with("a\n") && output.contains("keys\n") && output.ends_with("\n0\n"),
@@ -526,12 +534,7 @@ fn a_root_worker_runs_programs_as_other_users() {
                     denied\ndenied\n";
     assert_eq!(output, expected);
     // The next program runs as root again, and the slot process can still mount.
-    let start = StartProgram {
-        inputs: Some(string(
-            sandboxed.dir.path("job").as_os_str().as_encoded_bytes(),
-        )),
-        ..sandboxed.script("id -u; id -g; cat a.txt")
-    };
+    let start = sandboxed.script_with_inputs("id -u; id -g; cat a.txt");
     assert_eq!(sandboxed.run(start), "0\n0\na\n");
 }
 
@@ -540,8 +543,6 @@ fn python(sandboxed: &mut Sandboxed, program: &str) -> String {
     give(&sandboxed.dir.path("zg"));
     let start = StartProgram {
         directory: string("/zg/work"),
-        stdin_files: Some(sandboxed.path("job")),
-        stdin: string("work/a.txt"),
         user: Some(sandbox::Credentials {
             user: USER,
             group: USER,
@@ -552,7 +553,7 @@ fn python(sandboxed: &mut Sandboxed, program: &str) -> String {
             .dir
             .program("/usr/bin/python3", &[b"-c", program.as_bytes()])
     };
-    sandboxed.run(start)
+    sandboxed.run(sandboxed.reading("work/a.txt", start))
 }
 
 /// Passes a descriptor of the directory `keys` to a program, as a gap in the sandbox would. Returns

@@ -94,8 +94,8 @@ fn a_program_that_cannot_be_executed_fails_with_126_and_a_reason() {
     );
 
     let mut start = dir.program("/bin/true", &[]);
-    start.stdin_files = Some(string("/"));
-    start.stdin = string("no/such/input");
+    start.streams.stdin_inputs = Some(string("/"));
+    start.streams.stdin = Some(string("no/such/input"));
     let (exit_code, message) = failure(&mut slot, start);
     assert_eq!(
         (exit_code, message.contains("standard input")),
@@ -242,7 +242,7 @@ fn a_program_may_write_to_a_file_of_the_machine() {
     let (mut dir, mut slot) = (SlotDir::new(), a_slot());
     for _ in 0..2 {
         let mut start = dir.script("echo line; echo why >&2");
-        start.stdout_file = Some(string(dir.path("log").as_os_str().as_bytes()));
+        start.streams.stdout_file = Some(string(dir.path("log").as_os_str().as_bytes()));
         assert_eq!(run(&mut slot, start).end, RunEnd::Code(0));
     }
     assert_eq!(
@@ -251,7 +251,7 @@ fn a_program_may_write_to_a_file_of_the_machine() {
     );
     assert!(!dir.path("stdout").exists());
     let mut start = dir.script("true");
-    start.stdout_file = Some(string("/dev/null/log"));
+    start.streams.stdout_file = Some(string("/dev/null/log"));
     let (exit_code, message) = failure(&mut slot, start);
     assert_eq!(
         (
@@ -267,7 +267,7 @@ fn a_program_may_write_to_a_file_of_the_machine() {
 fn a_program_whose_output_exceeds_the_limit_is_killed_and_the_beginning_is_kept() {
     let (mut dir, mut slot) = (SlotDir::new(), a_slot());
     let mut start = dir.script("yes");
-    start.output_size_max = 1_000_000;
+    start.limits.output_size_max = 1_000_000;
     assert_eq!(run(&mut slot, start).end, RunEnd::OutputTooLarge);
     assert_eq!(dir.stdout().len(), 1_000_000);
     assert_eq!(run(&mut slot, dir.script("echo b")).end, RunEnd::Code(0));
@@ -284,7 +284,7 @@ fn a_program_uses_only_the_cpus_that_it_was_given() {
 
     for (cpus, count) in [(vec![first], 1), (Vec::new(), own.count())] {
         let mut start = dir.script("nproc");
-        start.cpus = cpus;
+        start.limits.cpus = cpus;
         assert_eq!(run(&mut slot, start).end, RunEnd::Code(0));
         assert_eq!(String::from_utf8_lossy(&dir.stdout()), format!("{count}\n"));
     }
@@ -296,7 +296,7 @@ fn a_stack_limit_applies_to_one_run_and_leaves_the_hard_limit() {
     let mut slot = a_slot();
     let mut limits = |stack_limit| -> Vec<String> {
         let mut start = dir.script("ulimit -Ss; ulimit -Hs");
-        start.stack_limit = stack_limit;
+        start.limits.stack = stack_limit;
         assert_eq!(run(&mut slot, start).end, RunEnd::Code(0));
         let output = String::from_utf8(dir.stdout()).expect("it is text");
         output.lines().map(str::to_owned).collect()
@@ -314,8 +314,8 @@ fn standard_input_comes_from_its_file() {
     let (mut dir, mut slot) = (SlotDir::new(), a_slot());
     let mut start = dir.program("/bin/cat", &[]);
     dir.file("input", "given", 0o644);
-    start.stdin_files = Some(string(dir.directory.path().as_os_str().as_bytes()));
-    start.stdin = string("input");
+    start.streams.stdin_inputs = Some(string(dir.directory.path().as_os_str().as_bytes()));
+    start.streams.stdin = Some(string("input"));
     assert_eq!(run(&mut slot, start).end, RunEnd::Code(0));
     assert_eq!(dir.stdout(), b"given");
 }

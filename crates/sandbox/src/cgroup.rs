@@ -24,7 +24,6 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use wire::NodeId;
-use wire::path::as_path;
 
 use crate::linux::clock::now;
 use crate::linux::process_tree::is_ending;
@@ -298,11 +297,7 @@ impl ParentGroup {
 impl Group {
     /// Returns the cgroup that a slot process receives in its settings, if there is one.
     pub(crate) fn of(settings: &SlotSettings) -> Option<Group> {
-        let directories = settings
-            .group
-            .iter()
-            .map(|path| as_path(path.to_bytes()).to_owned());
-        (!settings.group.is_empty()).then(|| Group(directories.collect()))
+        (!settings.group.is_empty()).then(|| Group(settings.group.clone()))
     }
 
     pub fn directories(&self) -> &[PathBuf] {

@@ -10,7 +10,6 @@
 //! same code itself, with the rights of the run's user.
 
 pub(crate) mod additions;
-mod area;
 mod deletion_marks;
 mod host_writes;
 mod leftover;
@@ -19,47 +18,38 @@ mod pack;
 pub(crate) mod restore;
 mod select_outputs;
 mod shared_inputs;
-mod unchanged;
 mod workspace;
 mod written;
 
 use std::fs::File;
 use std::io::{self, PipeWriter};
-use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use libc::pid_t;
 use rustix::fs::{Mode, OFlags};
-use rustix::process::Signal;
-use wire::path::as_path;
 
+use crate::area::check_time;
+use crate::backend::{Backend, Changes};
 use crate::cgroup::GroupExit;
-use crate::copy_mode::stamp::open_stamps;
 use crate::linux::path::open_path;
 use crate::linux::syscall::fork;
-use crate::protocol::pack::{PackOrder, PackScope, WorkingDirectory};
+use crate::protocol::outputs::WorkingDirectory;
+use crate::protocol::pack::{PackOrder, PackScope};
 use crate::protocol::paths::SAVED_STAMPS;
 use crate::rootfs::Sandbox;
 use crate::security::child;
 use pack::PackTarget;
 
-/// Makes the packer stop reading and report the remaining files as omitted. This is not SIGTERM,
-/// which a batch system sends to all processes at once.
-pub(crate) const STOP: Signal = Signal::XCPU;
-
 /// The descriptors that the slot process opens for the packer. No program can change any of these
 /// paths.
-pub(crate) struct PackFiles {
+pub(crate) struct PackFiles<'a> {
     /// The directory that programs see as `/zg`, without the inputs.
     pub(crate) slot: OwnedFd,
     /// The changes that a container has made to its image.
     pub(crate) container: Option<OwnedFd>,
-    /// See `PackOrder::inputs`.
+    /// See `RunFiles::inputs`.
     pub(crate) inputs: Option<OwnedFd>,
-    /// See `StartProgram::machine_overlay`.
-    pub(crate) machine_overlay: Option<OwnedFd>,
-    /// The stamps of the copies, if the run has some.
-    pub(crate) stamps: Option<File>,
+    pub(crate) changes: Box<dyn Changes + 'a>,
     /// For a save, the stamps of the files that are stored already.
     pub(crate) saved_stamps: Option<File>,
     /// See `PackOrder::links`. Without it, all files are copied.
@@ -68,41 +58,34 @@ pub(crate) struct PackFiles {
     pub(crate) is_in_sandbox: bool,
 }
 
-impl PackFiles {
-    pub(crate) fn open(sandbox: &Sandbox, order: &PackOrder) -> io::Result<Self> {
-        let container = match order.directory {
+impl<'a> PackFiles<'a> {
+    pub(crate) fn open(
+        sandbox: &Sandbox,
+        order: &PackOrder,
+        backend: &'a dyn Backend,
+    ) -> io::Result<Self> {
+        let container = match order.files.outputs.directory {
             WorkingDirectory::Container(_) => open_path(&sandbox.slot_path("container/upper")).ok(),
             WorkingDirectory::Slot | WorkingDirectory::Machine(_) => None,
         };
-        let slot = open_path(&sandbox.slot_path("zg"))?;
-        let inputs = order
-            .inputs
-            .as_ref()
-            .and_then(|inputs| open_path(as_path(sandbox.host_path(inputs).to_bytes())).ok());
-        let overlay = order.machine_overlay.as_ref();
-        let overlay = overlay.and_then(|path| open_path(as_path(path.to_bytes())).ok());
-        let has_copies = order.has_copies && order.takes_work();
-        let stamps = has_copies.then(|| open_stamps(sandbox)).transpose()?;
+        let inputs = order.files.inputs.as_ref();
         let saved_stamps =
             (order.scope == PackScope::Save).then(|| sandbox.slot_path(SAVED_STAMPS));
 
         Ok(Self {
-            saved_stamps: saved_stamps.map(File::open).transpose()?,
-            machine_overlay: overlay,
-            stamps,
-            slot,
+            slot: open_path(&sandbox.slot_path("zg"))?,
             container,
-            inputs,
+            inputs: inputs.and_then(|inputs| open_path(&sandbox.host_path(inputs)).ok()),
+            changes: backend.changes(sandbox)?,
+            saved_stamps: saved_stamps.map(File::open).transpose()?,
             links: None,
             is_in_sandbox: sandbox.confines(),
         })
     }
 
-    /// False if deleted inputs cannot be found, because the run's overlay has disappeared with its
-    /// slot process.
+    /// False if some deleted inputs cannot be found.
     fn shows_deletions(&self, order: &PackOrder) -> bool {
-        let is_merged = order.has_copies || self.is_in_sandbox || self.machine_overlay.is_some();
-        order.inputs.is_none() || self.inputs.is_some() && is_merged
+        order.files.inputs.is_none() || self.inputs.is_some() && self.changes.is_complete()
     }
 }
 
@@ -110,14 +93,13 @@ impl PackFiles {
 pub(crate) fn create_pack(sandbox: &Sandbox, order: &PackOrder) -> io::Result<File> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let path = sandbox.host_path(&order.pack);
-    Ok(rustix::fs::open(&*path, flags, Mode::RUSR | Mode::WUSR)?.into())
+    Ok(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?.into())
 }
 
 /// Creates the directory in which the packer links large files. It belongs to the packer's user,
 /// who can reach it only through the returned descriptor.
 pub(crate) fn create_links_directory(sandbox: &Sandbox, order: &PackOrder) -> io::Result<OwnedFd> {
-    let path = sandbox.host_path(&order.links);
-    let path = as_path(path.to_bytes());
+    let path = &sandbox.host_path(&order.links);
     rustix::fs::mkdir(path, Mode::RWXU)?;
     if let Some(user) = &order.user {
         std::os::unix::fs::lchown(path, Some(user.user), None)?;
@@ -131,7 +113,7 @@ pub(crate) fn create_links_directory(sandbox: &Sandbox, order: &PackOrder) -> io
 /// `failure`.
 pub(crate) fn start(
     order: &PackOrder,
-    files: PackFiles,
+    files: PackFiles<'_>,
     pack: &File,
     exit: Option<&GroupExit>,
     failure: &PipeWriter,
@@ -146,17 +128,11 @@ pub(crate) fn start(
             files.slot.as_raw_fd(),
             failure.as_raw_fd(),
         ];
-        for file in [
-            &files.container,
-            &files.inputs,
-            &files.machine_overlay,
-            &files.links,
-        ] {
+        for file in [&files.container, &files.inputs, &files.links] {
             needed.extend(file.as_ref().map(AsRawFd::as_raw_fd));
         }
-        for file in [&files.stamps, &files.saved_stamps] {
-            needed.extend(file.as_ref().map(AsRawFd::as_raw_fd));
-        }
+        needed.extend(files.saved_stamps.as_ref().map(AsRawFd::as_raw_fd));
+        needed.extend(files.changes.descriptor());
         child::confine(order.user.as_ref(), needed)?;
 
         pack::pack(order, &files, PackTarget::File(pack)).inspect_err(|error| {
@@ -167,27 +143,11 @@ pub(crate) fn start(
 }
 
 /// Packs in this process, and returns the pack.
-pub(crate) fn to_bytes(order: &PackOrder, files: &PackFiles) -> io::Result<Vec<u8>> {
+pub(crate) fn to_bytes(order: &PackOrder, files: &PackFiles<'_>) -> io::Result<Vec<u8>> {
     // A limit on the CPU time of this process sends the same signal.
     check_time()?;
 
     let mut bytes = Vec::new();
     pack::pack(order, files, PackTarget::Memory(&mut bytes))?;
     Ok(bytes)
-}
-
-/// Fails once the packer has received [`STOP`]. Like all signals in a slot process, that signal is
-/// blocked and stays pending.
-fn check_time() -> io::Result<()> {
-    let mut pending = MaybeUninit::uninit();
-    // SAFETY: `sigpending` initialises the set.
-    let is_stopped = unsafe {
-        libc::sigpending(pending.as_mut_ptr());
-        libc::sigismember(pending.as_ptr(), STOP.as_raw()) == 1
-    };
-    if is_stopped {
-        Err(io::Error::other("there was no time left to read it"))
-    } else {
-        Ok(())
-    }
 }

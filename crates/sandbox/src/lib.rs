@@ -24,45 +24,50 @@
 //! security    users, capabilities, seccomp and Landlock
 //! cgroup      limits on memory, CPU time and processes
 //! rootfs      the sandbox, and the files that a program sees in it
-//! copy_mode   copies of the inputs, where there is no overlay
+//! stamps      recognizes unchanged files
+//! area        a directory that a program has written to
+//! backend     gives a run its inputs and finds its changes: by an overlay, or by copies
 //! collect     the outputs of a run
 //! process     the main loop: starts, signals, measures and ends programs
 //! link        the worker's end of the link
 //! ```
 
+mod area;
+mod backend;
 mod cgroup;
 mod collect;
-mod copy_mode;
 mod link;
 mod linux;
 pub mod process;
 mod protocol;
 mod rootfs;
 mod security;
+mod stamps;
 
+pub use backend::overlay::mount as overlay;
 pub use cgroup::{Group, Groups, TASKS_MAX, own_memory_limit};
 pub use collect::manifest::{PackManifest, PackedFile, PackedPlace};
-pub use copy_mode::stamp::Stamps;
 pub use link::{SlotEvent, SlotLink};
+pub use linux::path::remove_overlay;
 pub use linux::process_tree::{Ancestry, is_ending, origin_of};
 pub use linux::{descriptors, directory_state, namespace};
 pub use process::lease::{boot_time_us, is_slot_in_use};
 pub use process::live::{ATTACH_DESCRIPTOR, HELPER_DESCRIPTORS};
 pub use process::setup::{UnsupportedKernel, check_kernel};
-pub use protocol::c_string::{NulByte, c_path, c_string};
 pub use protocol::credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials, USER_FILES};
-pub use protocol::pack::{
-    OuterArea, PackOrder, PackScope, SharedInputs, WorkingDirectory, WorkspaceAreas,
-};
+pub use protocol::files::{BackendOrder, CopyOrder, Mount, OverlayOrder, RunFiles, Source, Writes};
+pub use protocol::outputs::{OuterArea, Outputs, SharedInputs, WorkingDirectory, WorkspaceAreas};
+pub use protocol::pack::{PackOrder, PackScope};
 pub use protocol::paths::{
-    CONTAINER_GROUPS, GROUPS, MACHINE, SAVED_STAMPS, SLOT, SLOT_DIRECTORIES, STAMPS,
-    WORKER_EXECUTABLE, WORKER_NAME, WORKSPACE, slot_directory_mode,
+    CONTAINER_GROUPS, COPIED_DIRECTORIES, GROUPS, INPUT_DIRECTORY, MACHINE, PROGRAM_DIRECTORY,
+    SAVED_STAMPS, SLOT, SLOT_DIRECTORIES, STAMPS, WORKER_EXECUTABLE, WORKER_NAME, WORKSPACE,
+    copy_path, slot_directory_mode,
 };
 pub use protocol::settings::{NamespaceFiles, SlotSettings};
 pub use protocol::start::{
-    Connected, CopyOrder, InPlace, LiveOrder, LivePoint, RestoreOrder, ShownDirectory, StartProgram,
+    Connected, Launcher, Limits, LiveOrder, LivePoint, NulByte, StandardStreams, StartProgram,
 };
 pub use protocol::{ENGINE_AWAY, SlotCommand, SlotReport, StartError, outcome, relocation};
-pub use rootfs::overlay;
 pub use security::seccomp_landlock::denied_calls;
 pub use security::user::AsUser;
+pub use stamps::Stamps;

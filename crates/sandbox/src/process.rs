@@ -26,7 +26,7 @@ mod start;
 mod stdio;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ffi::CString;
+use std::ffi::OsString;
 use std::io::{self, ErrorKind, PipeReader, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -40,19 +40,19 @@ use rustix::process::{
 };
 use rustix::thread::{CpuSet, sched_getaffinity};
 use wire::SandboxLevel;
-use wire::path::as_path;
 
 pub use stdio::connected::set_terminal_size;
 
+use crate::area::STOP;
 use crate::cgroup::mount::ShownUsage;
 use crate::cgroup::{CpuTime, Group, GroupExit, Memory, OomScore};
-use crate::collect;
 use crate::collect::additions::{Additions, CleanDirectories};
 use crate::linux::clock::now;
 use crate::linux::process_tree::{self as tree, ProcessTree};
+use crate::protocol::files::RunFiles;
 use crate::protocol::outcome::{RunEnd, SlotContents, Usage};
 use crate::protocol::pack::{PackOrder, PackScope};
-use crate::protocol::start::StartProgram;
+use crate::protocol::start::{Launcher, StartProgram};
 use crate::protocol::{
     Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, first_frame, frame_size,
 };
@@ -129,7 +129,7 @@ pub fn run() -> ! {
 fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     let mut link = prepare()?;
     let (settings, incoming) = receive_settings(&mut link)?;
-    let lock = lease::lock_slot(as_path(settings.directory.to_bytes()));
+    let lock = lease::lock_slot(&settings.directory);
 
     *group = Group::of(&settings);
     group.as_ref().map_or(Ok(()), Group::enter)?;
@@ -179,17 +179,14 @@ struct RunningProgram {
     usage: Usage,
     /// The run's memory limit, in bytes.
     memory_max: Option<u64>,
-    /// See `StartProgram::shown_memory`.
+    /// See `Limits::shown_memory`.
     shown_memory: u64,
     shown_usage: Option<ShownUsage>,
     /// When the run's memory is checked next.
     memory_check_at: Instant,
     is_out_of_memory: bool,
-    /// See `StartProgram::inputs`.
-    inputs: Option<CString>,
-    /// True if the inputs were copied into the slot.
-    has_copies: bool,
-    sweeper: Vec<CString>,
+    files: RunFiles,
+    launcher: Launcher,
     has_terminal: bool,
     /// How the main process ended.
     end: Option<RunEnd>,
@@ -197,8 +194,6 @@ struct RunningProgram {
     grace: Option<Grace>,
     /// Set while `main` is the copier. Holds the program to start after it.
     copying: Option<(Copier, StartProgram)>,
-    /// True if the program runs in a Docker Engine, so that it is no descendant of this process.
-    is_in_engine: bool,
     /// Where the next skipped save is reported. Set if the run has checkpoints.
     save_notes: ErrorFile,
     /// True if the last save was skipped.
@@ -237,14 +232,12 @@ impl RunningProgram {
             shown_usage: None,
             memory_check_at: started + MEMORY_CHECK_INTERVAL,
             is_out_of_memory: false,
-            inputs: None,
-            has_copies: false,
-            sweeper: Vec::new(),
+            files: RunFiles::default(),
+            launcher: Launcher::Direct,
             has_terminal: false,
             end: None,
             grace: None,
             copying: None,
-            is_in_engine: false,
             save_notes: ErrorFile::default(),
             has_skipped_save: false,
             live: None,
@@ -299,7 +292,7 @@ struct SlotProcess {
     /// The waiting run whose inputs have been copied.
     copied: Option<u64>,
     /// The sweeper command of the previous run, if it has not succeeded yet.
-    unswept: Vec<CString>,
+    unswept: Vec<OsString>,
     /// Killed processes of earlier runs that have not ended yet. They do not count for later runs.
     strays: ProcessTree,
 }
@@ -561,7 +554,7 @@ impl SlotProcess {
                     .filter(|packer| packer.order.number == number)
                 {
                     packer.kill_at.get_or_insert(now() + PACKER_STOP_TIME_MAX);
-                    signal_child(packer.pid, collect::STOP);
+                    signal_child(packer.pid, STOP);
                 }
             }
             SlotCommand::Join { session, start } => self.join(session, &start),
@@ -647,11 +640,10 @@ impl SlotProcess {
                     }
                     let start = self.waiting.pop_front().expect("checked above");
                     self.additions = None;
-                    let needs_copier = start.copy.is_some() || start.restore.is_some();
-                    if needs_copier && self.copied.take() != Some(start.run) {
-                        self.start_copying(start);
+                    if self.copied.take() == Some(start.run) {
+                        self.start(start);
                     } else {
-                        self.start(&start);
+                        self.prepare_and_start(start);
                     }
                 }
             }

@@ -5,9 +5,11 @@
 //!
 //! These modules hold plain data. They make no system calls, and import nothing else of this crate.
 
-pub(crate) mod c_string;
 pub(crate) mod credentials;
+pub(crate) mod files;
+mod os_text;
 pub mod outcome;
+pub(crate) mod outputs;
 pub(crate) mod pack;
 pub(crate) mod paths;
 pub mod relocation;
@@ -271,93 +273,37 @@ impl SlotReport {
 
 #[cfg(test)]
 mod tests {
-    use std::ffi::CString;
+    use std::ffi::OsString;
+    use std::os::unix::ffi::OsStringExt;
 
     use wire::SandboxLevel;
 
-    use super::credentials::Credentials;
-    use super::pack::{PackScope, WorkingDirectory};
-    use super::start::{Connected, CopyOrder, InPlace, ShownDirectory};
+    use super::files::{BackendOrder, CopyOrder, Mount, RunFiles, Source};
+    use super::pack::PackScope;
+    use super::start::Launcher;
     use super::*;
 
-    fn string(bytes: &[u8]) -> CString {
-        CString::new(bytes).expect("no NUL in it")
+    fn string<T: From<OsString>>(bytes: &[u8]) -> T {
+        OsString::from_vec(bytes.to_vec()).into()
     }
 
     fn a_start() -> StartProgram {
+        let sources = [Source::Slot, Source::Inputs("/w".into()), Source::Host];
+        let files = RunFiles {
+            backend: BackendOrder::Copies(CopyOrder::default()),
+            mounts: sources.map(|source| Mount::new("/a", source, "")).into(),
+            ..RunFiles::default()
+        };
+
         StartProgram {
             run: 7,
-            connected: Connected::Pipes,
-            hosts: vec![("10.0.0.1".into(), "w1".into())],
-            shown_memory: 1 << 30,
-            has_checkpoints: true,
-            live: Some(start::LiveOrder {
-                helper: vec![string(b"files")],
-                variables: vec![string(b"A=b")],
-                points: vec![start::LivePoint {
-                    at: string(b"/home/ann"),
-                    source: Some(string(b"work")),
-                    is_read_only: true,
-                }],
-                has_stream: true,
-            }),
-            denied_devices: vec![string(b"/dev/nvidia1")],
             program: string(b"/bin/echo"),
-            stdin_files: Some(string(b"/w/files")),
-            shown: vec![ShownDirectory {
-                files: None,
-                source: string(b"/zg/work"),
-                at: string(b"/home/ann"),
-                in_place: Some(InPlace {
-                    is_optional: true,
-                    masked: vec![string(b".ssh")],
-                    is_input: true,
-                }),
-            }],
             arguments: vec![string(b"echo"), string(b""), string(b"a b\nc\xff")],
-            variables: vec![string(b"PATH=/bin")],
-            directory: string(b"/"),
-            stdin: string(b"/dev/null"),
-            stdout: string(b"/tmp/out"),
-            stderr: string(b"/tmp/err"),
-            stdout_file: Some(string(b"/home/u/log")),
-            stderr_file: None,
-            stdin_file: Some(string(b"/home/u/in")),
-            truncates: true,
-            umask: Some(0o077),
-            stack_limit: Some(u64::MAX),
-            inputs: Some(string(b"/run/in")),
-            program_directory: Some(string(b"/w/bin")),
-            restore: Some(start::RestoreOrder {
-                pack: string(b"/w/outbox/7.checkpoint"),
-                stdout: string(b"/w/outbox/7.stdout"),
-                stderr: string(b"/w/outbox/7.stderr"),
-                workspace: None,
-            }),
-            host_tmp: true,
-            user: Some(Credentials {
-                user: 1001,
-                group: 100,
-                groups: vec![100, 27],
-                is_of_cluster: true,
-            }),
-            is_runtime: true,
-            changes: 5,
-            container: Some(string(b"/tmp/container")),
-            sweeper: vec![string(b"/bin/rm"), string(b"-rf"), string(b"/tmp/left")],
-            memory: Some(1 << 40),
-            output_size_max: 1 << 30,
-            cpus: vec![0, 3],
-            cpus_milli: 1500,
-            lease_end: Some(1 << 41),
-            copy: Some(CopyOrder {
-                relocation: None,
-                renewed: vec![string(b"data/a")],
-            }),
-            machine_overlay: Some(string(b"/w/view/0")),
-            layers: vec![string(b"hollow"), string(b"quiet")],
-            work_inputs: Some(string(b"view/home/ann/p")),
-            home: Some(string(b"/home/ann")),
+            launcher: Launcher::Engine {
+                sweeper: Vec::new(),
+            },
+            files,
+            ..StartProgram::default()
         }
     }
 
@@ -385,25 +331,15 @@ mod tests {
             },
             SlotCommand::Leave { session: 9 },
             SlotCommand::Pack(PackOrder {
-                inputs: Some(string(b"/w/files")),
-                project_dirs: vec![string(b"/home/ann")],
                 number: 3,
                 user: None,
+                scope: PackScope::PartialOutputs,
+                files: a_start().files,
                 pack: string(b"/w/outbox/3"),
                 links: string(b"/w/outbox/3.links"),
-                scope: PackScope::PartialOutputs,
-                directory: WorkingDirectory::Container(string(b"/srv")),
-                patterns: vec![string(b"*.txt")],
-                has_copies: true,
-                relocation: None,
-                machine_overlay: None,
-                workspace: None,
-                shared_inputs: Vec::new(),
                 size_max: 9,
                 free_bytes_min: 7,
                 may_send: true,
-                has_agent: true,
-                skips_workspace: true,
             }),
             SlotCommand::StopPack { number: 3 },
             SlotCommand::Signal {

@@ -15,18 +15,10 @@
 //! /.host       the machine's root directory, hidden below another one; only the slot process has it open
 //! ```
 //!
-//! For a job with inputs, the slot process also mounts an overlay at `/zg`. It shows the inputs in
-//! `/zg/work`. Files that a program writes go to the slot's directory. To start programs quickly,
-//! the overlay stays mounted for the next run of the same job, unless an input was changed or very
-//! many files were written (`collect/additions.rs`). In copy mode, and where overlays do not work,
-//! the slot has copies of the inputs instead (`copy_mode.rs`).
-//!
-//! A job's workspace is in the same overlay, below `/zg/view`. Its parts are mounted at the paths
-//! that they have on the user's machine (`rootfs/bind_mount.rs`). None of these paths is a
-//! directory that this process reads from (`job::can_be_covered`).
-//!
-//! A cached run has the machine's own directories in that overlay too, below `/zg/machine`, and
-//! they are mounted over the real ones. The worker's mount then sees what the run reads there.
+//! For a run, the slot process adds its inputs (`backend.rs`), and then the mounts of its table
+//! (`rootfs/bind_mount.rs`). None of these covers a directory that this process reads from
+//! (`job::can_be_covered`). To start programs quickly, all of them stay for a next run that has the
+//! same table, unless the worker has changed the slot's directory.
 //!
 //! The sandbox for jobs of other accounts exposes much less of the machine (`rootfs/foreign.rs`),
 //! and its programs are further confined by seccomp and Landlock (`security/seccomp_landlock.rs`).
@@ -45,38 +37,34 @@ pub(crate) mod input;
 mod ipc;
 pub(crate) mod live;
 mod mount_point;
-pub mod overlay;
 mod pids;
 mod pivot_root;
 
-use std::ffi::{CStr, CString};
+use std::ffi::OsString;
 use std::os::fd::OwnedFd;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
 use job::TMP_DIRECTORIES;
-use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, openat2, statvfs};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
-use rustix::mount::{UnmountFlags, mount_bind_recursive, mount_remount, unmount};
+use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, set_parent_process_death_signal};
 use wire::SandboxLevel;
-use wire::path::as_path;
 
 use crate::cgroup::mount::{ShownGroups, ShownLimit, ShownUsage};
 use crate::linux::directory_state::Snapshot;
-use crate::linux::path::{READ_ONLY, descriptor_path, failed, is_directory, open_path};
-use crate::protocol::c_string::c_path;
+use crate::linux::path::{descriptor_path, failed, is_directory, open_path, remove_overlay};
 use crate::protocol::credentials::{CLUSTER_USER_HOME, Credentials};
-use crate::protocol::paths::{CONTAINER_GROUPS, SLOT};
+use crate::protocol::files::{Mount, RunFiles};
+use crate::protocol::paths::{CONTAINER_GROUPS, INPUT_DIRECTORY, SLOT};
 use crate::protocol::settings::SlotSettings;
-use crate::protocol::start::{ShownDirectory, StartProgram};
+use crate::protocol::start::{Launcher, StartProgram};
 use crate::security::capabilities::forbid_new_privileges;
 use crate::security::seccomp_landlock::SeccompLandlock;
 use crate::security::user::AsUser;
-use input::InputDirectory;
 use ipc::QueueDirectory;
 use mount_point::MountPoints;
-use overlay::{Overlay, remove_overlay};
 use pids::PidCounter;
 use pivot_root::{cover, create_namespaces, make_root};
 
@@ -96,7 +84,7 @@ pub(crate) enum Entered {
     Inside(Sandbox),
 }
 
-/// A sandbox, seen from its process 1. At level `none` it only mounts the overlay.
+/// A sandbox, seen from its process 1. At level `none` it mounts no table.
 #[derive(Debug)]
 pub(crate) struct Sandbox {
     /// The slot's directory on the machine.
@@ -114,32 +102,26 @@ pub(crate) struct Sandbox {
     memory_directories: Vec<PathBuf>,
     /// A snapshot of `memory_directories` from when they were last empty.
     memory_state: Option<Snapshot>,
-    mounts: SandboxMounts,
+    /// What is mounted; `None` if the next run must not reuse it.
+    mounts: Option<SandboxMounts>,
     /// The root directories of `mounts`, in the order in which they were mounted. Paths would not
     /// be safe, because a program could redirect them to another mount.
     mounted: Vec<OwnedFd>,
     /// The paths that `mounted` had when they were mounted.
     mounted_at: Vec<PathBuf>,
     points: MountPoints,
-    /// See `StartProgram::machine_overlay`.
-    machine_overlay: Option<PathBuf>,
+    /// The last mount that a run without a sandbox has had on the machine.
+    on_machine: Option<PathBuf>,
     /// The seccomp and Landlock confinement. Set if the programs belong to a different account than
     /// the worker.
     pub(crate) seccomp_landlock: Option<SeccompLandlock>,
 }
 
 /// The settings that determine the mounts for a run.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug)]
 struct SandboxMounts {
-    inputs: Option<CString>,
-    layers: Vec<CString>,
-    work_inputs: Option<CString>,
-    has_copies: bool,
-    program: Option<CString>,
-    host_tmp: bool,
-    shown: Vec<ShownDirectory>,
-    denied_devices: Vec<CString>,
-    hosts: Vec<(String, String)>,
+    files: RunFiles,
+    denied_devices: Vec<PathBuf>,
     /// See `StartProgram::changes`. Everything must be mounted again after the worker has changed
     /// the slot's directory.
     changes: u64,
@@ -155,13 +137,11 @@ impl Sandbox {
             is_foreign,
             ..
         } = settings;
-        let path = |path: &CString| as_path(path.to_bytes()).to_owned();
-        let group: Vec<PathBuf> = settings.group.iter().map(path).collect();
         let mut sandbox = Self {
-            slot: path(directory),
-            hidden: hidden.iter().map(path).collect(),
+            slot: directory.clone(),
+            hidden: hidden.clone(),
             host: None,
-            groups: ShownGroups::find(&group),
+            groups: ShownGroups::find(&settings.group),
             limit: None,
             queues: None,
             pids: None,
@@ -172,11 +152,11 @@ impl Sandbox {
                 .filter(|path| is_directory(path))
                 .collect(),
             memory_state: None,
-            mounts: SandboxMounts::default(),
+            mounts: None,
             mounted: Vec::new(),
             mounted_at: Vec::new(),
             points: MountPoints::default(),
-            machine_overlay: None,
+            on_machine: None,
             seccomp_landlock: None,
         };
         if *level == SandboxLevel::None {
@@ -214,26 +194,18 @@ impl Sandbox {
     }
 
     /// Returns the path by which this process reaches a file of the machine.
-    pub(crate) fn host_path(&self, path: &CStr) -> CString {
-        match &self.host {
-            Some(host) => {
-                let prefix = descriptor_path(host);
-                CString::new([prefix.as_bytes(), path.to_bytes()].concat())
-                    .expect("both contain no NUL")
-            }
-            None => path.to_owned(),
-        }
-    }
-
-    /// Like `host_path`, for a `Path`.
-    pub(crate) fn on_host(&self, path: &Path) -> PathBuf {
-        let path = c_path(path).expect("paths contain no NUL");
-        as_path(self.host_path(&path).to_bytes()).to_owned()
+    pub(crate) fn host_path(&self, path: &Path) -> PathBuf {
+        let Some(host) = &self.host else {
+            return path.to_owned();
+        };
+        let mut whole = OsString::from(descriptor_path(host));
+        whole.push(path);
+        whole.into()
     }
 
     /// Returns the path by which this process reaches a file in the slot's directory.
     pub(crate) fn slot_path(&self, name: impl AsRef<Path>) -> PathBuf {
-        self.on_host(&self.slot.join(name))
+        self.host_path(&self.slot.join(name))
     }
 
     /// False at level `none`, where programs see the whole machine.
@@ -241,34 +213,15 @@ impl Sandbox {
         self.host.is_some()
     }
 
-    /// Opens the upper and the lower directory of a run's overlay. Returns nothing if the run has
-    /// no overlay that this process has mounted.
-    pub(crate) fn open_layers(&self, start: &StartProgram) -> io::Result<Vec<OwnedFd>> {
-        let has_overlay = start.copy.is_none() && !start.is_runtime;
-        let Some(inputs) = start.inputs.as_ref().filter(|_| has_overlay) else {
-            return Ok(Vec::new());
-        };
-
-        let upper = c_path(&self.slot.join("zg")).expect("paths contain no NUL");
-        let mut layers = Vec::new();
-        for path in [&upper, inputs] {
-            let mut directory = InputDirectory::open(&self.host_path(path))?;
-            if self.confines() {
-                directory = directory.detach()?;
-            }
-            layers.push(directory.open_below(c".", OFlags::PATH | OFlags::DIRECTORY)?);
-        }
-        Ok(layers)
-    }
-
     /// Resets the file that reports a run's memory usage to 0, and returns it.
     pub(crate) fn reset_usage(&self, start: &StartProgram) -> io::Result<Option<ShownUsage>> {
-        let usage = match &start.container {
-            Some(container) => {
-                let at = as_path(container.to_bytes()).join(CONTAINER_GROUPS);
-                self.groups.show_usage(&at)?
+        let usage = match &start.launcher {
+            Launcher::Runtime(container) => {
+                self.groups.show_usage(&container.join(CONTAINER_GROUPS))?
             }
-            None => self.limit.as_ref().and_then(|limit| limit.usage.clone()),
+            Launcher::Direct | Launcher::Engine { .. } => {
+                self.limit.as_ref().and_then(|limit| limit.usage.clone())
+            }
         };
 
         if let Some(usage) = &usage {
@@ -277,115 +230,112 @@ impl Sandbox {
         Ok(usage)
     }
 
-    /// Creates the mounts for a run. Reuses the previous run's mounts if they are the same.
-    pub(crate) fn prepare(&mut self, start: &StartProgram) -> io::Result<()> {
-        if self.host.is_none() {
-            if let Some((inputs, at)) = start.inputs.as_ref().zip(start.machine_overlay.as_ref()) {
-                let at = as_path(at.to_bytes());
-                // An earlier start of this run may have failed.
-                remove_overlay(at);
-                self.mount_overlay(inputs, &start.layers, at)?;
-                self.machine_overlay = Some(at.to_owned());
-            }
-            return Ok(());
+    /// Creates the mounts for a run, unless those of the previous run are the same. `mount_inputs`
+    /// comes before its table.
+    pub(crate) fn prepare(
+        &mut self,
+        start: &StartProgram,
+        mount_inputs: impl FnOnce(&mut Self) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if !self.confines() {
+            return mount_inputs(self);
         }
 
+        let files = &start.files;
+        let user = start.user.as_ref();
         if let Some(pids) = &self.pids {
             pids.shuffle();
         }
         if let Some(limit) = &mut self.limit {
-            limit.set(start.shown_memory)?;
+            limit.set(start.limits.shown_memory)?;
         }
-        if let Some(user) = start.user.as_ref().filter(|user| user.is_of_cluster) {
-            let home = start.home.as_ref().and_then(|home| home.to_str().ok());
+        if let Some(user) = user.filter(|user| user.is_of_cluster) {
+            let home = files.home.as_ref().and_then(|home| home.to_str());
             let home = home.filter(|home| !home.contains([':', '\n']));
             self.add_user(user, home.unwrap_or(CLUSTER_USER_HOME))?;
         }
 
-        let directory = as_path(start.directory.to_bytes());
-        let mounts = SandboxMounts {
-            inputs: start.inputs.clone(),
-            layers: start.layers.clone(),
-            work_inputs: start.work_inputs.clone(),
-            has_copies: start.copy.is_some(),
-            program: start.program_directory.clone(),
-            host_tmp: start.host_tmp,
-            shown: start.shown.clone(),
-            denied_devices: start.denied_devices.clone(),
-            hosts: start.hosts.clone(),
-            changes: start.changes,
-        };
-
-        // A mount point may have been deleted on the host, which also removes the mount.
-        if self.mounts != mounts || !self.has_all_mounts() || !self.are_devices_denied() {
+        if !self.has_mounts_of(start) {
             self.unmount_all()?;
-            self.show(&mounts, start.user.as_ref())?;
-            self.mounts = mounts;
-            self.mounted_at = self.mount_paths();
+            self.show_hosts(&files.hosts)?;
+            for device in &start.limits.denied_devices {
+                self.deny_device(device)?;
+            }
+
+            mount_inputs(self)?;
+            if files.host_tmp {
+                self.show_below_tmp(Path::new("/tmp"), user)?;
+            }
+            self.show_all(files, user)?;
+
+            self.mounted_at = self.mount_paths(files);
+            self.mounts = Some(SandboxMounts {
+                files: files.clone(),
+                denied_devices: start.limits.denied_devices.clone(),
+                changes: start.changes,
+            });
         }
 
-        let mut shown = start.shown.iter().map(|shown| as_path(shown.at.to_bytes()));
+        let directory = &start.directory;
+        let mut points = files.mounts.iter().map(|mount| &mount.at);
         let is_of_machine =
-            !directory.starts_with(SLOT) && !shown.any(|at| directory.starts_with(at));
-        if !start.host_tmp
+            !directory.starts_with(SLOT) && !points.any(|at| directory.starts_with(at));
+        if !files.host_tmp
             && is_of_machine
-            && self.show_below_tmp(directory, start.user.as_ref())?
+            && self.show_below_tmp(directory, user)?
+            && let Some(mounts) = &mut self.mounts
         {
             // The worker deletes the mount point after each run, so the next one starts afresh.
-            self.mounts.changes = u64::MAX;
+            mounts.changes = u64::MAX;
         }
         Ok(())
     }
 
-    fn show(&mut self, mounts: &SandboxMounts, user: Option<&Credentials>) -> io::Result<()> {
-        self.show_hosts(&mounts.hosts)?;
-        for device in &mounts.denied_devices {
-            self.deny_device(as_path(device.to_bytes()))?;
+    /// Takes over a new mount, to remove it with the others. The worker removes one on the machine
+    /// after its run.
+    pub(crate) fn adopt_mount(&mut self, at: &Path) -> io::Result<()> {
+        if self.confines() {
+            self.mounted.push(open_path(at)?);
+        } else {
+            self.on_machine = Some(at.to_owned());
         }
-        if let Some(inputs) = &mounts.inputs {
-            if !mounts.has_copies {
-                self.mount_overlay(inputs, &mounts.layers, Path::new(SLOT))?;
-                self.mounted.push(open_path(Path::new(SLOT))?);
-            }
-            let work = mounts.work_inputs.as_deref().unwrap_or(c"work");
-            let work = InputDirectory::open(&self.host_path(inputs))?
-                .open_below(work, OFlags::PATH | OFlags::DIRECTORY)?;
-            let point = open_path(Path::new("/zg/in"))?;
-            self.mounted.push(mount_point::bind(&work, &point)?);
-            if !statvfs("/zg/in")?
-                .f_flag
-                .contains(StatVfsMountFlags::RDONLY)
-            {
-                // Without FUSE, these are plain copies that all chunks of the job share.
-                mount_remount("/zg/in", READ_ONLY, c"")?;
-            }
-        }
-
-        if let Some(program) = &mounts.program {
-            self.bind(program, "/zg/bin".into())?;
-        }
-        if mounts.host_tmp {
-            self.show_below_tmp(Path::new("/tmp"), user)?;
-        }
-
-        self.show_all(mounts, user)
+        Ok(())
     }
 
-    /// True if the directories of the job are still at their paths.
-    fn has_all_mounts(&self) -> bool {
-        // The machine's `/etc/hosts` may have changed since it was copied.
-        if !self.mounts.hosts.is_empty() {
-            return false;
+    /// Removes the mount that a run without a sandbox has left on the machine.
+    pub(crate) fn close(&mut self) {
+        if let Some(at) = self.on_machine.take() {
+            remove_overlay(&at);
         }
-        self.mount_paths() == self.mounted_at
+    }
+
+    /// True if the mounts that a run needs are there already.
+    fn has_mounts_of(&self, start: &StartProgram) -> bool {
+        let files = &start.files;
+        let denied_devices = &start.limits.denied_devices;
+        let is_same = self.mounts.as_ref().is_some_and(|mounts| {
+            mounts.changes == start.changes
+                && mounts.denied_devices == *denied_devices
+                && mounts.files.has_mounts_of(files)
+        });
+
+        // The machine's `/etc/hosts` may have changed since it was copied. A mount point may have
+        // been deleted on the host, which also removes the mount.
+        is_same
+            && files.hosts.is_empty()
+            && self.mount_paths(files) == self.mounted_at
+            && devices::are_denied(denied_devices)
     }
 
     /// The current paths of `mounted`. Empty for a run without directories of its own.
-    fn mount_paths(&self) -> Vec<PathBuf> {
+    fn mount_paths(&self, files: &RunFiles) -> Vec<PathBuf> {
+        if files.mounts.iter().all(Mount::is_fixed) {
+            return Vec::new();
+        }
+
         let mounted = self.mounted.iter();
-        let mounted = mounted.filter(|_| !self.mounts.shown.is_empty());
         mounted
-            .filter_map(|it| fs::read_link(descriptor_path(it)).ok())
+            .filter_map(|root| fs::read_link(descriptor_path(root)).ok())
             .collect()
     }
 
@@ -437,12 +387,7 @@ impl Sandbox {
 
     /// Removes all mounts of the last run.
     pub(crate) fn unmount_all(&mut self) -> io::Result<()> {
-        // This value matches no real run: if a mount fails, the next run must not reuse the
-        // incomplete mounts.
-        self.mounts = SandboxMounts {
-            changes: u64::MAX,
-            ..SandboxMounts::default()
-        };
+        self.mounts = None;
 
         while let Some(mount) = self.mounted.pop() {
             match unmount(descriptor_path(&mount), UnmountFlags::DETACH) {
@@ -455,44 +400,13 @@ impl Sandbox {
         Ok(())
     }
 
-    fn bind(&mut self, from: &CStr, to: PathBuf) -> io::Result<()> {
-        let host = self.host_path(from);
-        mount_bind_recursive(&*host, &to)
-            .map_err(|error| failed("mount", from.to_string_lossy(), error))?;
-        self.mounted.push(open_path(&to)?);
-        Ok(())
-    }
-
-    /// Mounts the slot's directory at a path, as the writable layer above `inputs`.
-    fn mount_overlay(&self, inputs: &CStr, layers: &[CString], at: &Path) -> io::Result<()> {
-        let on_host = |path: &CStr| as_path(self.host_path(path).to_bytes()).to_owned();
-        let mut lower: Vec<PathBuf> = layers.iter().map(|layer| on_host(layer)).collect();
-        if lower.is_empty() {
-            lower.push(on_host(inputs));
-        }
-
-        let overlay = Overlay {
-            lower,
-            upper: self.slot_path("zg"),
-            work: self.slot_path("overlay"),
-        };
-        overlay.mount(at)
-    }
-
     /// Checks that the system calls for mounting a job's directories work. They are newer than
     /// `mount`, and a system call filter may not allow them.
     fn try_mounting() -> io::Result<()> {
-        let directory = open_path(Path::new("/zg/in"))?;
+        let directory = open_path(Path::new(INPUT_DIRECTORY))?;
         let mount = mount_point::bind(&directory, &directory)
             .map_err(|error| io::Error::other(format!("cannot mount a directory: {error}")))?;
         Ok(unmount(descriptor_path(&mount), UnmountFlags::DETACH)?)
-    }
-
-    /// Removes the overlay that a run without a sandbox has left on the machine.
-    pub(crate) fn close(&mut self) {
-        if let Some(at) = self.machine_overlay.take() {
-            remove_overlay(&at);
-        }
     }
 }
 

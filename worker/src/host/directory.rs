@@ -49,7 +49,7 @@ use node::remove::{metadata, remove_tree, set_directory_mode};
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, openat2, statat};
 use rustix::io::Errno;
 use sandbox::directory_state::remove_program_attributes;
-use sandbox::overlay::remove_overlay;
+use sandbox::remove_overlay;
 use wire::{JobId, OutputStream};
 
 use crate::ShellError;

@@ -44,6 +44,7 @@ mod waiting;
 pub mod watchdog;
 mod workspace;
 
+use crate::plan::job::WorkspacePlace;
 use files::FileServer;
 pub use files::Missed;
 use inodes::InodeTable;
@@ -56,7 +57,7 @@ pub use namespace::mount_and_send;
 pub use policy::AWAITED_SIZE_MAX;
 pub use published::{InputKind, PublishedInput};
 use session::Fuser;
-pub use trace::{UsedPaths, WorkspacePlace};
+pub use trace::UsedPaths;
 pub use workspace::{FetchedNews, MountedWorkspace, WorkspaceSource};
 
 /// Maximum number of withdrawn jobs that are queued for the keeper. If the queue is full, a job's

@@ -8,6 +8,7 @@
 //! On the host, the mount's path is a symlink to the worker's descriptor of the mount's root. So
 //! the path works everywhere, and nothing stays mounted if the worker is killed.
 
+use std::ffi::CString;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -20,7 +21,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, mount};
 use rustix::process::{getgid, getuid};
 use sandbox::namespace::{enter_mount_namespace, enter_user_namespace};
-use sandbox::{NamespaceFiles, c_path, c_string, descriptors};
+use sandbox::{NamespaceFiles, descriptors};
 
 use super::mount_table::MountKind;
 use crate::host::{FUSE_DEVICE, subprocess};
@@ -67,8 +68,8 @@ impl MountNamespace {
 
     pub(super) fn files(&self) -> NamespaceFiles {
         NamespaceFiles {
-            user: c_path(&public_path(&self.user)).expect("it has no NUL"),
-            mount: c_path(&public_path(&self.mount)).expect("it has no NUL"),
+            user: public_path(&self.user),
+            mount: public_path(&self.mount),
         }
     }
 }
@@ -135,7 +136,7 @@ fn mount_at(path: &Path, source: &str) -> io::Result<[OwnedFd; 2]> {
         getuid().as_raw(),
         getgid().as_raw(),
     );
-    let options = c_string(options).expect("it has no NUL");
+    let options = CString::new(options).expect("it has no NUL");
     let flags = PRIVATE | MountFlags::RDONLY | MountFlags::NOATIME;
     mount(source, path, "fuse.zg", flags, options.as_c_str())?;
 

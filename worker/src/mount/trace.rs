@@ -16,6 +16,7 @@ use wire::path::as_path;
 
 use super::inodes::{ALIAS_BIT, HOLLOW_NAME};
 use super::machine::MACHINE_BIT;
+use crate::plan::job::WorkspacePlace;
 
 /// How many times, and at which interval, a process is polled until it is blocked on its request.
 const LOOKS_MAX: u32 = 5_000;
@@ -23,15 +24,6 @@ const LOOK_INTERVAL: Duration = Duration::from_micros(20);
 
 /// The real workspace paths that a run has accessed.
 pub type UsedPaths = BTreeSet<(Access, PathBuf)>;
-
-/// The location of the workspace among a run's inputs.
-#[derive(Clone, Debug)]
-pub struct WorkspacePlace {
-    /// The path among the inputs.
-    pub place: PathBuf,
-    /// The workspace path that is shown at `place`.
-    pub path: PathBuf,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Traces {

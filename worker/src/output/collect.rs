@@ -11,7 +11,7 @@ use std::path::Path;
 
 use node::remove::metadata;
 use sandbox::outcome::SlotContents;
-use sandbox::{NulByte, PackOrder, PackScope, WorkingDirectory, c_path, c_string};
+use sandbox::{PackOrder, PackScope};
 
 use super::outbox::{Piece, RunOutputs};
 use crate::core::Take;
@@ -31,15 +31,6 @@ pub(crate) struct OutputLimits {
     pub(crate) free_bytes_min: u64,
 }
 
-/// Why the packer could not be started.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum PackError {
-    #[error(transparent)]
-    Order(#[from] NulByte),
-    #[error(transparent)]
-    Slot(#[from] io::Error),
-}
-
 /// Selects what the packer takes from a slot. Returns `None` if there is nothing to take.
 pub(crate) fn scope_of(current: &CurrentRun, take: Take) -> Option<PackScope> {
     let scope = match take {
@@ -52,9 +43,9 @@ pub(crate) fn scope_of(current: &CurrentRun, take: Take) -> Option<PackScope> {
         Take::Everything => PackScope::Results,
     };
 
-    let outputs = &current.outputs;
+    let outputs = &current.packing.files.outputs;
     let has_patterns = scope != PackScope::ErrorFile && !outputs.patterns.is_empty();
-    let has_checks = !outputs.shared_inputs.is_empty() || outputs.relocation.is_some();
+    let has_checks = !outputs.shared_inputs.is_empty();
     (current.contents == SlotContents::Outputs || has_patterns || has_checks).then_some(scope)
 }
 
@@ -66,35 +57,19 @@ pub(crate) fn pack_order(
     scope: PackScope,
     directory: &Directory,
     limits: OutputLimits,
-) -> Result<PackOrder, PackError> {
-    let outputs = &current.outputs;
-    let patterns = outputs.patterns.iter().map(|it| c_string(&**it));
+) -> PackOrder {
     let (stdout, stderr) = stream_lengths(slot);
-
-    Ok(PackOrder {
+    PackOrder {
         number,
-        user: outputs.user.clone(),
-        pack: c_path(&directory.outbox(number, "pack"))?,
-        links: c_path(&directory.outbox(number, "links"))?,
+        user: current.packing.user.clone(),
         scope,
-        directory: outputs
-            .foreign_directory
-            .clone()
-            .unwrap_or(WorkingDirectory::Slot),
-        patterns: patterns.collect::<Result<_, _>>()?,
-        inputs: outputs.inputs.as_deref().map(c_path).transpose()?,
-        project_dirs: outputs.project_dirs.clone(),
-        has_copies: outputs.has_copies,
-        machine_overlay: outputs.machine_overlay.as_deref().map(c_path).transpose()?,
-        workspace: outputs.workspace.clone(),
-        shared_inputs: outputs.shared_inputs.clone(),
-        relocation: outputs.relocation.clone(),
+        files: current.packing.files.clone(),
+        pack: directory.outbox(number, "pack"),
+        links: directory.outbox(number, "links"),
         size_max: limits.size_max.saturating_sub(stdout + stderr),
         free_bytes_min: limits.free_bytes_min,
         may_send: false,
-        has_agent: outputs.has_agent,
-        skips_workspace: outputs.skips_workspace,
-    })
+    }
 }
 
 /// Takes the streams of a run that has ended. Streams of up to `read_size_max` bytes are read into

@@ -2,16 +2,15 @@
 //! from the slots.
 
 use std::fs;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::{io, thread};
 
 use node::channel::Outbox;
 use node::remove::remove_tree;
-use sandbox::{PackOrder, SlotLink, SlotSettings, WORKER_EXECUTABLE, c_string};
+use sandbox::{PackOrder, SlotLink, SlotSettings, WORKER_EXECUTABLE};
 use wire::{SandboxLevel, WallTime};
 
-use super::collect::{OutputLimits, PackError, collect_streams, pack_order, scope_of};
+use super::collect::{OutputLimits, collect_streams, pack_order, scope_of};
 use super::outbox::RunOutputs;
 use super::pack::Pack;
 use crate::core::{COLLECT_TIME_MAX, LeftRun};
@@ -76,14 +75,14 @@ fn collect(
 ) -> RunOutputs {
     let scope = scope_of(current, current.take.expect("the run has ended"));
     let packed = scope.map(|scope| {
-        let order = pack_order(slot, current, current.run.id, scope, directory, limits)?;
-        pack(slot, order).map_err(PackError::Slot)
+        let order = pack_order(slot, current, current.run.id, scope, directory, limits);
+        pack(slot, order)
     });
     let mut outputs = collect_streams(slot, current, READ_SIZE_MAX, directory);
     match packed {
         None => {}
         Some(Ok(())) => {
-            let user = current.outputs.user.as_ref();
+            let user = current.packing.user.as_ref();
             outputs.pack = Some(Pack::in_outbox(directory, current.run.id, user));
         }
         Some(Err(why)) => outputs.failure = Some(format!("cannot collect the outputs: {why}")),
@@ -93,10 +92,9 @@ fn collect(
 
 /// Runs the packer in a slot process without a sandbox, and waits for it.
 fn pack(slot: &Path, order: PackOrder) -> io::Result<()> {
-    let directory = c_string(slot.as_os_str().as_bytes()).map_err(io::Error::other)?;
     let settings = SlotSettings {
         level: SandboxLevel::None,
-        directory,
+        directory: slot.to_owned(),
         hidden: Vec::new(),
         is_foreign: false,
         group: Vec::new(),

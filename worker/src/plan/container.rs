@@ -6,14 +6,18 @@
 use std::path::{Path, PathBuf};
 
 use image::{Image, User};
-use sandbox::{CLUSTER_USER_HOME, CONTAINER_GROUPS, Credentials, GROUPS, SLOT, USER_FILES};
+use sandbox::{
+    CLUSTER_USER_HOME, CONTAINER_GROUPS, Credentials, GROUPS, Mount, SLOT, Source, StartProgram,
+    USER_FILES,
+};
 use wire::job::WORK_DIRECTORY;
 use wire::path::as_path;
 
 use super::error::PlanError;
-use super::mounts::Mounts;
+use super::job::LiveFiles;
 use super::planner::Planner;
 use crate::host::container_runtime::ContainerRuntime;
+use crate::host::user::UnixUser;
 
 /// Directory of a slot that holds the container of its run.
 pub(crate) const CONTAINER: &str = "container";
@@ -28,58 +32,57 @@ pub(crate) struct ContainerPlan {
     pub(crate) name: String,
     /// The directory of the unpacked image.
     pub(crate) root: PathBuf,
+    /// The directory of the machine that the container sees as `/zg`.
+    zg: PathBuf,
     pub(crate) user: User,
-    pub(crate) mounts: Vec<ContainerMount>,
     /// The files of the machine that are written for the container, with their contents.
     pub(crate) files: Vec<(PathBuf, String)>,
     /// The directories of the machine that `user` must own.
     pub(crate) owned: Vec<PathBuf>,
 }
 
-/// A file or directory of the machine that a container sees at `path`.
-#[derive(Debug)]
-pub(crate) struct ContainerMount {
-    pub(crate) source: PathBuf,
-    pub(crate) path: PathBuf,
-    pub(crate) is_writable: bool,
-}
-
 impl ContainerPlan {
+    /// Also adds the container's user and mounts to `start`.
     pub(super) fn new(
         planner: &Planner<'_>,
         runtime: &ContainerRuntime,
         root: &Path,
         image: &Image,
-        ids: &Credentials,
-        mounts: &Mounts,
+        start: &mut StartProgram,
     ) -> Result<Self, PlanError> {
         let Planner { chunk, slot, .. } = planner;
+        // The container runs as the user of the job's account. Only operators' containers run as the
+        // user that the image specifies.
+        let ids = start.user.get_or_insert_with(|| credentials_of(image));
+        let overlay = planner.job_plan.machine_overlay(slot.path);
         let mut plan = Self {
             runtime: runtime.clone(),
             name: format!("{}.{}.{}", chunk.job.number, chunk.chunk, chunk.attempt),
             root: root.to_owned(),
+            zg: overlay.unwrap_or_else(|| slot.path.join("zg")),
             user: User {
                 uid: ids.user,
                 gid: ids.group,
                 groups: ids.groups.clone(),
                 home: image.user.home.clone(),
             },
-            mounts: Vec::new(),
             files: Vec::new(),
             owned: OWN.iter().map(|name| slot.path.join(name)).collect(),
         };
 
-        plan.add_slot(mounts, slot.path);
-        plan.add_volumes(planner);
+        let mounts = &mut start.files.mounts;
+        mounts.splice(..0, slot_mounts(planner));
+        plan.add_volumes(planner, mounts);
         if let Some(user) = &chunk.user {
-            plan.add_user_files(image, ids, &user.name, slot.path);
+            plan.add_user_files(image, user, slot.path, mounts);
         }
 
         let has_patterns = !planner.spec.outputs.patterns.is_empty();
         match runtime {
             // A Docker Engine mounts its own cgroup.
             ContainerRuntime::Crun(_) => {
-                plan.mount_read_only(slot.path.join(CONTAINER).join(CONTAINER_GROUPS), GROUPS);
+                let groups = slot.path.join(CONTAINER).join(CONTAINER_GROUPS);
+                mounts.push(Mount::new(GROUPS, Source::Worker, groups).read_only());
             }
             ContainerRuntime::Docker(_) if has_patterns && !planner.directory.starts_with(SLOT) => {
                 let directory = planner.directory.display().to_string();
@@ -90,71 +93,65 @@ impl ContainerPlan {
         Ok(plan)
     }
 
-    /// Mounts `/zg`, the directories in it, and `/tmp`.
-    fn add_slot(&mut self, mounts: &Mounts, slot: &Path) {
-        let overlay = mounts.machine_overlay.clone();
-        let zg = overlay.unwrap_or_else(|| slot.join("zg"));
-        self.mount_writable(zg.clone(), SLOT);
-        if mounts.is_read_only {
-            self.mount_read_only(zg.join("work"), WORK_DIRECTORY);
-        }
-
-        // An engine that cannot see the overlay would silently use its empty mount point. This path
-        // is missing there, so the engine fails instead.
-        self.mount_writable(zg.join("tmp"), "/tmp");
-
-        if let Some(inputs) = &mounts.inputs {
-            self.mount_read_only(inputs.join(&mounts.project_place), "/zg/in");
-        }
-        if let Some(directory) = &mounts.program_directory {
-            self.mount_read_only(directory.clone(), "/zg/bin");
-        }
+    /// The path on the machine that a runtime mounts.
+    pub(crate) fn source_of(&self, mount: &Mount) -> PathBuf {
+        let top = match &mount.source {
+            Source::Slot => &self.zg,
+            Source::Inputs(directory) => directory,
+            Source::Worker => return mount.path.clone(),
+            Source::Host | Source::OptionalHost | Source::HostInput => {
+                unreachable!("only the table of a sandbox has paths that a job has named")
+            }
+        };
+        top.iter().chain(&mount.path).collect()
     }
 
     /// Mounts the volumes of a reserved container.
-    fn add_volumes(&mut self, planner: &Planner<'_>) {
+    fn add_volumes(&mut self, planner: &Planner<'_>, mounts: &mut Vec<Mount>) {
         let services = planner.chunk.job.additions.service.iter();
         let volumes = services.flat_map(|service| &service.volumes);
         for (volume, source) in volumes.zip(&planner.staged.volumes) {
-            self.mount_writable(source.clone(), as_path(&volume.path));
+            mounts.push(Mount::new(as_path(&volume.path), Source::Worker, source));
             self.owned.push(source.clone());
         }
     }
 
     /// Shows the image's user database with an entry for the run's user.
-    fn add_user_files(&mut self, image: &Image, ids: &Credentials, name: &[u8], slot: &Path) {
-        let contents = ids.added_to(
+    fn add_user_files(
+        &mut self,
+        image: &Image,
+        user: &UnixUser,
+        slot: &Path,
+        mounts: &mut Vec<Mount>,
+    ) {
+        let contents = user.ids.added_to(
             image.user_files.each_ref().map(String::as_str),
-            &String::from_utf8_lossy(name),
+            &String::from_utf8_lossy(&user.name),
             CLUSTER_USER_HOME,
         );
 
         for (path, content) in USER_FILES.into_iter().zip(contents) {
             let source = slot.join(Path::new(path).file_name().expect("it has a name"));
-            self.mount_read_only(source.clone(), path);
+            mounts.push(Mount::new(path, Source::Worker, &source).read_only());
             self.files.push((source, content));
         }
     }
+}
 
-    fn mount_writable(&mut self, source: PathBuf, path: impl Into<PathBuf>) {
-        self.mounts.push(ContainerMount {
-            source,
-            path: path.into(),
-            is_writable: true,
-        });
+/// The mounts that a sandbox has from its start.
+fn slot_mounts(planner: &Planner<'_>) -> Vec<Mount> {
+    let mut mounts = vec![Mount::new(SLOT, Source::Slot, "")];
+    if planner.job_plan.live_files == LiveFiles::ReadOnlyCopy {
+        mounts.push(Mount::new(WORK_DIRECTORY, Source::Slot, "work").read_only());
     }
-
-    fn mount_read_only(&mut self, source: PathBuf, path: &str) {
-        self.mounts.push(ContainerMount {
-            source,
-            path: path.into(),
-            is_writable: false,
-        });
-    }
+    // An engine that cannot see the overlay would silently use its empty mount point. This path is
+    // missing there, so the engine fails instead.
+    mounts.push(Mount::new("/tmp", Source::Slot, "tmp"));
+    mounts
 }
 
 /// The user that an image specifies.
-pub(super) fn credentials_of(image: &Image) -> Credentials {
+fn credentials_of(image: &Image) -> Credentials {
     Credentials {
         user: image.user.uid,
         group: image.user.gid,

@@ -1,29 +1,29 @@
 //! The environment variables of programs.
 
-use std::ffi::CString;
-use std::os::unix::ffi::OsStrExt;
+use std::ffi::OsString;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::Path;
 
 use gang::Roster;
 use image::PATH_DEFAULT;
 use job::LINE_COLUMN;
 use job::environment_variables::POOL_VARIABLES;
-use sandbox::{CLUSTER_USER_HOME, NulByte, c_string};
+use sandbox::CLUSTER_USER_HOME;
 use wire::job::MountKind;
 use wire::resources::thousandths_text;
 
-use super::limits::Limits;
-use super::places::{in_subdirectory, moves_files, path_bytes};
-use super::planner::{Planner, shown_project_place};
+use super::places::in_subdirectory;
+use super::planner::Planner;
 use crate::host::gpus::{RunGpus, VISIBLE_DEVICES};
 
 /// Environment variables that hold the user's name.
 const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
 
 /// Returns the complete environment, with each environment variable as `NAME=value`.
-pub(super) fn variables(planner: &Planner<'_>, limits: &Limits) -> Result<Vec<CString>, NulByte> {
+pub(super) fn variables(planner: &Planner<'_>) -> Vec<OsString> {
     let Planner { chunk, spec, .. } = planner;
     let mut variables = inherited(planner);
-    set_defaults(planner, limits, &mut variables);
+    set_defaults(planner, &mut variables);
 
     for (name, value) in &spec.command.environment {
         variables.set(name, &planner.adjust_word(value));
@@ -33,29 +33,27 @@ pub(super) fn variables(planner: &Planner<'_>, limits: &Limits) -> Result<Vec<CS
     }
     for mount in spec.project.mounts.iter().rev() {
         if mount.kind == MountKind::Prefix {
-            variables.search_first(&planner.adjust_path(&[&mount.path[..], b"/bin"].concat()));
+            variables.search_first(&planner.adjust_path(&mount.path().join("bin")));
         }
     }
 
     // These come after the job's environment variables, so that the job cannot override them.
-    for (name, value) in run_variables(planner, limits) {
-        variables.set(name.as_bytes(), &value);
-    }
+    set_run_variables(planner, &mut variables);
     for (name, value) in chunk.chunk_variables() {
         variables.set(name.as_bytes(), value.as_bytes());
     }
     if let Some(roster) = &chunk.roster {
         let own = planner.zg.join(job::gang::AGENT_DIRECTORY);
-        variables.search_last(&path_bytes(&own.join("bin")));
+        variables.search_last(&own.join("bin"));
         for (name, value) in roster.variables(&own) {
             variables.set(name.as_bytes(), value.as_bytes());
         }
     }
 
-    if moves_files(spec)
+    if !planner.job_plan.layout.keeps_paths()
         && let Some(home) = planner.workspace_home()
     {
-        variables.set(b"HOME", &home);
+        variables.set_path("HOME", &home);
     }
 
     for (name, pattern) in &spec.command.chunk_environment {
@@ -80,13 +78,13 @@ pub(super) fn variables(planner: &Planner<'_>, limits: &Limits) -> Result<Vec<CS
 
     let variables = variables.0.into_iter();
     variables
-        .map(|(name, value)| c_string([&name[..], b"=", &value[..]].concat()))
+        .map(|(name, value)| OsString::from_vec([name, value].join(&b'=')))
         .collect()
 }
 
 /// The environment variable that describes the gang to its agent and its file server.
-pub(super) fn roster_variable(roster: &Roster) -> Result<CString, NulByte> {
-    c_string(format!("{}={}", gang::ROSTER_VARIABLE, roster.to_json()))
+pub(super) fn roster_variable(roster: &Roster) -> OsString {
+    format!("{}={}", gang::ROSTER_VARIABLE, roster.to_json()).into()
 }
 
 /// The environment variables of the worker. A container gets those of its image instead.
@@ -117,7 +115,7 @@ fn inherited(planner: &Planner<'_>) -> Environment {
 }
 
 /// Sets the environment variables that a job can override.
-fn set_defaults(planner: &Planner<'_>, limits: &Limits, variables: &mut Environment) {
+fn set_defaults(planner: &Planner<'_>, variables: &mut Environment) {
     let chunk = planner.chunk;
     if let Some(user) = &chunk.user {
         // The user's home directory on this machine does not exist in a container.
@@ -133,7 +131,7 @@ fn set_defaults(planner: &Planner<'_>, limits: &Limits, variables: &mut Environm
     // `srun` and `sbatch` forward all environment variables, and could not distinguish these
     // from the user's own.
     if !planner.spec.is_of_slurm() {
-        let cpus = (limits.cpus_milli / 1000).max(1).to_string();
+        let cpus = (chunk.cpus_milli / 1000).max(1).to_string();
         for name in POOL_VARIABLES {
             variables.set(name.as_bytes(), cpus.as_bytes());
         }
@@ -149,37 +147,37 @@ fn set_defaults(planner: &Planner<'_>, limits: &Limits, variables: &mut Environm
     if planner.is_confined() {
         variables.set(b"TMPDIR", b"/tmp");
     } else {
-        variables.set(b"TMPDIR", &path_bytes(&planner.zg.join("tmp")));
+        variables.set_path("TMPDIR", &planner.zg.join("tmp"));
     }
 }
 
-/// The environment variables that describe a run and its directories.
-fn run_variables(planner: &Planner<'_>, limits: &Limits) -> [(&'static str, Vec<u8>); 12] {
+/// Sets the environment variables that describe a run and its directories.
+fn set_run_variables(planner: &Planner<'_>, variables: &mut Environment) {
     let Planner {
         chunk, spec, zg, ..
     } = planner;
-    let submitted = planner.inputs();
-    let submitted = submitted.map(|it| it.join(shown_project_place(chunk)));
-    let inputs = in_subdirectory(&spec.project, &planner.seen_as("in", submitted));
+    variables.set(b"ZG_JOB_ID", chunk.job.shown_id().to_string().as_bytes());
+    variables.set(b"ZG_JOB_NUMBER", chunk.job.number.to_string().as_bytes());
+    variables.set(b"ZG_ATTEMPT", chunk.attempt.to_string().as_bytes());
 
-    [
-        ("ZG_JOB_ID", chunk.job.shown_id().to_string().into()),
-        ("ZG_JOB_NUMBER", chunk.job.number.to_string().into()),
-        ("ZG_ATTEMPT", chunk.attempt.to_string().into()),
-        ("ZG_INPUT_DIR", path_bytes(&inputs)),
-        ("ZG_OUTPUT_DIR", path_bytes(&zg.join("out"))),
-        ("ZG_SCRATCH_DIR", path_bytes(&planner.scratch)),
-        ("ZG_ERROR_FILE", path_bytes(&zg.join("error"))),
-        ("ZG_CPUS", thousandths_text(limits.cpus_milli.into()).into()),
-        ("ZG_MEM", limits.memory.unwrap_or(0).to_string().into()),
-        ("ZG_NODE_ID", planner.host.node.clone().into()),
-        (
-            "ZG_SUBMIT_DIR",
-            spec.command.submit_dir.clone().unwrap_or_default(),
-        ),
-        // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
-        ("PWD", path_bytes(&planner.directory)),
-    ]
+    let place = planner.job_plan.shown_project_place();
+    let submitted = planner.inputs().map(|inputs| inputs.join(place));
+    let inputs = in_subdirectory(&spec.project, &planner.seen_as("in", submitted));
+    variables.set_path("ZG_INPUT_DIR", &inputs);
+    variables.set_path("ZG_OUTPUT_DIR", &zg.join("out"));
+    variables.set_path("ZG_SCRATCH_DIR", &planner.scratch);
+    variables.set_path("ZG_ERROR_FILE", &zg.join("error"));
+
+    let submit_dir = spec.command.submit_dir.as_deref();
+    variables.set(
+        b"ZG_CPUS",
+        thousandths_text(chunk.cpus_milli.into()).as_bytes(),
+    );
+    variables.set(b"ZG_MEM", chunk.memory.unwrap_or(0).to_string().as_bytes());
+    variables.set(b"ZG_NODE_ID", planner.host.node.as_bytes());
+    variables.set(b"ZG_SUBMIT_DIR", submit_dir.unwrap_or_default());
+    // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
+    variables.set_path("PWD", &planner.directory);
 }
 
 /// Many programs accept only indexes. A run that can open only its own GPUs gets their indexes,
@@ -214,6 +212,10 @@ impl Environment {
         }
     }
 
+    fn set_path(&mut self, name: &str, path: &Path) {
+        self.set(name.as_bytes(), path.as_os_str().as_encoded_bytes());
+    }
+
     fn set_user(&mut self, user: &[u8]) {
         for name in USER_VARIABLES {
             self.set(name, user);
@@ -221,14 +223,16 @@ impl Environment {
     }
 
     /// Appends a directory to `PATH`.
-    fn search_last(&mut self, directory: &[u8]) {
+    fn search_last(&mut self, directory: &Path) {
+        let directory = directory.as_os_str().as_encoded_bytes();
         if let Some((_, search)) = self.0.iter_mut().find(|(name, _)| name == b"PATH") {
             *search = [search, &b":"[..], directory].concat();
         }
     }
 
     /// Prepends a directory to `PATH`.
-    fn search_first(&mut self, directory: &[u8]) {
+    fn search_first(&mut self, directory: &Path) {
+        let directory = directory.as_os_str().as_encoded_bytes();
         let Some((_, search)) = self.0.iter_mut().find(|(name, _)| name == b"PATH") else {
             return;
         };

@@ -7,17 +7,18 @@ use job::{TemplateNames, WriteOrder};
 use sandbox::SLOT;
 use wire::SandboxLevel;
 use wire::job::{JobSpec, RESERVED_PATH};
+use wire::path::as_path;
 use wire::workspace::{JobWorkspace, ROWS_LAYER_PATH};
 
+use super::files::{Layout, layout_of};
 use super::host::Host;
-use super::places::{in_subdirectory, moves_files, project_place};
+use super::places::{in_subdirectory, project_place};
 use crate::core::JobDetails;
-use crate::host::directory::overlay_of;
+use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE, overlay_of};
 
 /// How programs are isolated from the machine and from each other.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Isolation {
-    #[default]
     None,
     /// The level is not `SandboxLevel::None`.
     Sandbox(SandboxLevel),
@@ -46,10 +47,9 @@ impl Isolation {
 }
 
 /// The mechanism that gives a run with inputs its own working directory.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WorkLayer {
     /// An overlay in the namespace of its sandbox.
-    #[default]
     Overlay,
     /// An overlay on the machine, at `overlay_of`. For a run without a sandbox, and for a
     /// container, whose namespace is gone when its files are packed.
@@ -58,22 +58,18 @@ pub(super) enum WorkLayer {
     Copies,
 }
 
-/// How programs access their job's workspace.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum WorkspaceMode {
-    /// The whole workspace is mounted below `/zg/view`.
-    Whole,
-    /// Only the project directory is mounted, as `/zg/work`. Used for jobs with an image.
-    ProjectDir,
-    /// The stored files become plain inputs, and no file requests are made. A job that is not in
-    /// copy mode is refused instead.
-    Copied,
+/// The location of a mounted workspace among a run's inputs.
+#[derive(Clone, Debug)]
+pub struct WorkspacePlace {
+    /// The path among the inputs.
+    pub place: PathBuf,
+    /// The workspace path that is shown at `place`.
+    pub path: PathBuf,
 }
 
 /// Whose current files programs use, instead of a private snapshot.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LiveFiles {
-    #[default]
     None,
     /// Those of member 0 of their gang.
     OfGang,
@@ -89,23 +85,21 @@ impl LiveFiles {
     }
 }
 
-/// How the chunks of a job run on this worker. The default has neither a sandbox nor inputs.
-#[derive(Clone, Debug, Default)]
+/// How the chunks of a job run on this worker.
+#[derive(Clone, Debug)]
 pub(crate) struct JobPlan {
     pub(super) isolation: Isolation,
-    pub(super) layer: WorkLayer,
-    /// How programs access the workspace; `None` if the job has no workspace.
-    pub(crate) workspace: Option<WorkspaceMode>,
+    pub(super) layout: &'static dyn Layout,
+    /// `None` if programs find no input files in their working directory, nor in a mount.
+    pub(super) layer: Option<WorkLayer>,
+    /// Where the workspace is mounted. If a job has one and this is `None`, its stored files become
+    /// plain inputs, and no file requests are made.
+    pub(crate) mounted_workspace: Option<WorkspacePlace>,
     pub(crate) live_files: LiveFiles,
     /// True if the job cannot run here, because it needs its files at their original paths.
     pub(crate) lacks_mount: bool,
-    /// True if programs find input files in their working directory, or in a mount.
-    pub(super) shows_inputs: bool,
     /// True if the inputs are written to the disk instead of mounted.
     pub(crate) writes_inputs: bool,
-    /// True if programs could change the written inputs, which are therefore checked after each
-    /// run.
-    pub(crate) checks_inputs: bool,
     /// True if each chunk has inputs of its own.
     pub(crate) has_chunk_inputs: bool,
     /// True if runs read the worker's own directories through the mount, which records their reads.
@@ -115,53 +109,69 @@ pub(crate) struct JobPlan {
     pub(crate) is_project_only: bool,
     /// The project directory in the slot and among the inputs, relative to `/zg`.
     pub(crate) project_place: PathBuf,
+    /// The project directory, if it appears at the path that it has on the user's machine.
+    pub(super) original_project_dir: Option<PathBuf>,
     /// The directory below `/zg` that receives the new files of the working directory.
     pub(super) work_place: PathBuf,
+}
+
+/// The plan of a job that has neither a sandbox nor inputs.
+impl Default for JobPlan {
+    fn default() -> Self {
+        Self {
+            isolation: Isolation::None,
+            layout: layout_of(&JobSpec::default()),
+            layer: None,
+            mounted_workspace: None,
+            live_files: LiveFiles::None,
+            lacks_mount: false,
+            writes_inputs: false,
+            has_chunk_inputs: false,
+            traces_machine: false,
+            is_project_only: false,
+            project_place: PathBuf::new(),
+            original_project_dir: None,
+            work_place: PathBuf::new(),
+        }
+    }
 }
 
 impl JobPlan {
     pub(crate) fn new(job: &JobDetails, host: &Host) -> Self {
         let spec = &job.spec;
         let project = &spec.project;
+        let layout = layout_of(spec);
         let isolation = Isolation::of(spec, host);
         let is_confined = isolation.is_confined();
+        let has_sandbox = matches!(isolation, Isolation::Sandbox(_));
         let has_image = isolation.is_container();
 
-        let shows_inputs = shows_inputs(job);
-        let layer = match isolation {
-            _ if !shows_inputs => WorkLayer::Overlay,
+        let layer = shows_inputs(job).then_some(match isolation {
             // Only copies can be adapted to another path.
-            _ if moves_files(spec) || !host.has_overlay => WorkLayer::Copies,
+            _ if !layout.keeps_paths() || !host.has_overlay => WorkLayer::Copies,
             Isolation::Sandbox(_) => WorkLayer::Overlay,
             _ if host.is_root => WorkLayer::MachineOverlay,
             Isolation::None | Isolation::Crun | Isolation::Docker => WorkLayer::Copies,
-        };
+        });
 
-        let can_mount = host.has_mount && layer != WorkLayer::Copies && is_confined;
-        let mode = if project.is_copy || !can_mount {
-            WorkspaceMode::Copied
-        } else if has_image {
-            WorkspaceMode::ProjectDir
-        } else {
-            WorkspaceMode::Whole
-        };
-        let workspace = project.workspace.is_some().then_some(mode);
-        let keeps_paths = is_confined && workspace != Some(WorkspaceMode::Copied);
+        let can_mount = host.has_mount && layer != Some(WorkLayer::Copies) && is_confined;
+        let is_mounted = project.workspace.is_some() && can_mount && !project.is_copy;
+        let is_whole = is_mounted && !has_image;
+        let keeps_paths = is_confined && (is_mounted || project.workspace.is_none());
 
         // A non-root worker's mount is in a namespace that only sandboxes enter.
         let reaches_mount = host.directory.mount.is_some() && (is_confined || host.is_root);
-        let writes_inputs = job.has_files() && !reaches_mount;
 
-        let has_fuse = host.has_mount && matches!(isolation, Isolation::Sandbox(_));
         let live_files = if spec.members_share_files() {
             LiveFiles::OfGang
         } else if !spec.inputs.has_live_files {
             LiveFiles::None
-        } else if workspace == Some(WorkspaceMode::Whole) && !job.is_foreign {
+        } else if is_whole && !job.is_foreign {
             LiveFiles::OfClient
         } else {
             LiveFiles::ReadOnlyCopy
         };
+        let can_be_live = host.has_mount && has_sandbox && !job.is_foreign;
 
         let project_place = if has_image {
             "work".into()
@@ -172,24 +182,42 @@ impl JobPlan {
             Some(_) => in_subdirectory(project, &project_place),
             None => "work".into(),
         };
+        let original = project
+            .project_dir
+            .as_deref()
+            .filter(|_| has_sandbox && layout.keeps_paths());
 
+        let workspace = project.workspace.as_ref().filter(|_| is_mounted);
         Self {
             isolation,
+            layout,
             layer,
-            workspace,
+            mounted_workspace: workspace.and_then(|workspace| place_in_mount(workspace, has_image)),
             live_files,
             lacks_mount: project.needs_mount(has_image) && !keeps_paths
-                || live_files.are_mounted() && (!has_fuse || job.is_foreign),
-            shows_inputs,
-            writes_inputs,
-            checks_inputs: writes_inputs && shows_inputs && !is_confined,
-            has_chunk_inputs: has_chunk_inputs(spec, workspace),
-            traces_machine: spec.cache.is_some()
-                && !job.is_foreign
-                && workspace == Some(WorkspaceMode::Whole),
+                || live_files.are_mounted() && !can_be_live,
+            writes_inputs: job.has_files() && !reaches_mount,
+            has_chunk_inputs: has_chunk_inputs(spec, layout, is_mounted),
+            traces_machine: spec.cache.is_some() && !job.is_foreign && is_whole,
             is_project_only: has_image,
             project_place,
+            original_project_dir: original.map(|path| as_path(path).to_owned()),
             work_place,
+        }
+    }
+
+    /// True if programs could change the written inputs, which are therefore checked after each
+    /// run.
+    pub(crate) fn checks_inputs(&self) -> bool {
+        self.writes_inputs && self.layer.is_some() && !self.isolation.is_confined()
+    }
+
+    /// The directory below `/zg` at which programs find the project directory.
+    pub(super) fn shown_project_place(&self) -> &Path {
+        if self.layout.keeps_paths() {
+            Path::new("work")
+        } else {
+            &self.project_place
         }
     }
 
@@ -205,7 +233,7 @@ impl JobPlan {
 
     /// True if each slot gets a copy of the inputs.
     pub(crate) fn copies_inputs(&self) -> bool {
-        self.layer == WorkLayer::Copies
+        self.layer == Some(WorkLayer::Copies)
     }
 
     /// True if a program can kill its slot process.
@@ -225,22 +253,31 @@ impl JobPlan {
 
     /// The directory of the machine at which the overlay of the slot at `slot` is mounted.
     pub(crate) fn machine_overlay(&self, slot: &Path) -> Option<PathBuf> {
-        (self.layer == WorkLayer::MachineOverlay).then(|| overlay_of(slot))
+        (self.layer == Some(WorkLayer::MachineOverlay)).then(|| overlay_of(slot))
     }
 }
 
-fn has_chunk_inputs(spec: &JobSpec, workspace: Option<WorkspaceMode>) -> bool {
+/// An image gets only the project directory.
+fn place_in_mount(workspace: &JobWorkspace, has_image: bool) -> Option<WorkspacePlace> {
+    let (place, path) = if has_image {
+        (WORK_PLACE, workspace.project_dir()?)
+    } else {
+        (WORKSPACE_PLACE, Path::new("/"))
+    };
+    Some(WorkspacePlace {
+        place: as_path(place).to_owned(),
+        path: path.to_owned(),
+    })
+}
+
+fn has_chunk_inputs(spec: &JobSpec, layout: &dyn Layout, is_mounted: bool) -> bool {
     let mut files = spec.inputs.files.iter();
-    let has_own_rows = moves_files(spec) && files.any(|it| it.path == ROWS_LAYER_PATH);
-    let has_all_rows = workspace.is_some() && !has_own_rows;
+    let has_own_rows = !layout.keeps_paths() && files.any(|it| it.path == ROWS_LAYER_PATH);
+    let has_all_rows = spec.project.workspace.is_some() && !has_own_rows;
 
     let mut results = spec.inputs.results.iter();
     let mut inputs = spec.project.chunk_inputs.iter();
     // The mount can only trace a run's reads if the run has its own directory there.
-    let is_mounted = matches!(
-        workspace,
-        Some(WorkspaceMode::Whole | WorkspaceMode::ProjectDir)
-    );
     is_mounted && spec.cache.is_some()
         || spec.has_objects()
         || WriteOrder::of(spec).is_some()

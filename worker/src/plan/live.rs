@@ -2,23 +2,21 @@
 //! get there.
 
 use std::collections::BTreeMap;
-use std::ffi::CString;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use live::{Layout, Route};
 use sandbox::{
-    ATTACH_DESCRIPTOR, LiveOrder, LivePoint, NulByte, SLOT, ShownDirectory, WORKER_NAME, WORKSPACE,
-    c_path, c_string,
+    ATTACH_DESCRIPTOR, LiveOrder, LivePoint, Mount, SLOT, Source, WORKER_NAME, WORKSPACE,
 };
 use wire::path::as_path;
 use wire::stream::ClientStdin;
 
 use super::command::Command;
 use super::environment::roster_variable;
-use super::job::{LiveFiles, WorkspaceMode};
-use super::mounts::Mounts;
+use super::job::LiveFiles;
 use super::places::{in_place_directories, place_in_workspace};
-use super::planner::{Planner, shown_project_place};
+use super::planner::Planner;
 
 /// The environment variable that passes the `Layout` to the helper, as JSON.
 pub(crate) const LAYOUT_VARIABLE: &str = "ZG_LAYOUT";
@@ -27,10 +25,10 @@ pub(crate) const LAYOUT_VARIABLE: &str = "ZG_LAYOUT";
 const BYTECODE: &str = "bytecode";
 
 /// Returns `None` unless the run's files are live.
-pub(super) fn order(planner: &Planner<'_>, mounts: &Mounts) -> Result<Option<LiveOrder>, NulByte> {
+pub(super) fn order(planner: &Planner<'_>, mounts: &[Mount]) -> Option<LiveOrder> {
     let live_files = planner.job_plan.live_files;
     if !live_files.are_mounted() {
-        return Ok(None);
+        return None;
     }
 
     let sources = sources(planner, mounts);
@@ -38,22 +36,20 @@ pub(super) fn order(planner: &Planner<'_>, mounts: &Mounts) -> Result<Option<Liv
     let layout = layout(planner, &sources, &exceptions);
     let layout = serde_json::to_string(&layout).expect("it has only paths");
 
-    let mut variables = vec![c_string(format!("{LAYOUT_VARIABLE}={layout}"))?];
-    if let Some(roster) = &planner.chunk.roster {
-        variables.push(roster_variable(roster)?);
-    }
+    let mut variables = vec![format!("{LAYOUT_VARIABLE}={layout}").into()];
+    variables.extend(planner.chunk.roster.as_deref().map(roster_variable));
 
-    Ok(Some(LiveOrder {
-        helper: vec![c_string(WORKER_NAME)?, c"files".into()],
+    Some(LiveOrder {
+        helper: vec![WORKER_NAME.into(), "files".into()],
         variables,
-        points: points(&sources, &exceptions)?,
+        points: points(&sources, &exceptions),
         has_stream: live_files == LiveFiles::OfClient,
-    }))
+    })
 }
 
 /// Each path at which the sandbox has a mount, with the directory of `/zg` that becomes live there.
 /// `None` if the mount stays as it is.
-fn sources<'a>(planner: &Planner<'_>, mounts: &'a Mounts) -> BTreeMap<PathBuf, Option<&'a Path>> {
+fn sources<'a>(planner: &Planner<'_>, mounts: &'a [Mount]) -> BTreeMap<PathBuf, Option<&'a Path>> {
     let mut sources = BTreeMap::new();
     if planner.job_plan.live_files == LiveFiles::OfGang {
         for name in ["out", "work"] {
@@ -61,16 +57,11 @@ fn sources<'a>(planner: &Planner<'_>, mounts: &'a Mounts) -> BTreeMap<PathBuf, O
         }
     }
 
-    for shown in &mounts.shown {
-        sources.insert(as_path(shown.at.to_bytes()).to_owned(), source_of(shown));
+    for mount in mounts.iter().filter(|mount| !mount.is_fixed()) {
+        let source = (mount.source == Source::Slot).then_some(&*mount.path);
+        sources.insert(mount.at.clone(), source);
     }
     sources
-}
-
-fn source_of(shown: &ShownDirectory) -> Option<&Path> {
-    let is_of_slot = shown.files.is_none() && shown.in_place.is_none();
-    let source = as_path(shown.source.to_bytes()).strip_prefix(SLOT);
-    source.ok().filter(|_| is_of_slot)
 }
 
 /// The paths in `/zg` that are not live: environments and inputs.
@@ -121,7 +112,7 @@ fn layout(
 fn points(
     sources: &BTreeMap<PathBuf, Option<&Path>>,
     exceptions: &[(PathBuf, Route)],
-) -> Result<Vec<LivePoint>, NulByte> {
+) -> Vec<LivePoint> {
     let mut points = BTreeMap::new();
     for (at, source) in sources {
         points.insert(at.clone(), (*source, false));
@@ -137,12 +128,12 @@ fn points(
     let mut ordered = Vec::new();
     for (at, (source, is_read_only)) in points {
         ordered.push(LivePoint {
-            at: c_path(&at)?,
-            source: source.map(c_path).transpose()?,
+            at,
+            source: source.map(Path::to_owned),
             is_read_only,
         });
     }
-    Ok(ordered)
+    ordered
 }
 
 /// An executor asks for the live files itself, after it has imported its script.
@@ -151,42 +142,35 @@ fn attaches_itself(planner: &Planner<'_>) -> bool {
 }
 
 /// The environment variable that tells an executor's process where to ask for the live files.
-pub(super) fn attach_variable(planner: &Planner<'_>) -> Option<CString> {
+pub(super) fn attach_variable(planner: &Planner<'_>) -> Option<OsString> {
     let is_needed = planner.job_plan.live_files.are_mounted() && attaches_itself(planner);
     let variable = format!("ZG_ATTACH_DESCRIPTOR={ATTACH_DESCRIPTOR}");
-    is_needed.then(|| c_string(variable).expect("it has no NUL"))
+    is_needed.then(|| variable.into())
 }
 
 /// Makes the program of a run start in the live files, or in a read-only copy.
-pub(super) fn wrap_program(
-    planner: &Planner<'_>,
-    mut command: Command,
-) -> Result<Command, NulByte> {
-    match planner.job_plan.live_files {
+pub(super) fn wrap_program(planner: &Planner<'_>, mut command: Command) -> Command {
+    let plan = planner.job_plan;
+    let is_copied = planner.spec.project.workspace.is_some() && plan.mounted_workspace.is_none();
+    match plan.live_files {
         LiveFiles::None => {}
         LiveFiles::OfClient if attaches_itself(planner) => {}
-        LiveFiles::OfGang | LiveFiles::OfClient => {
-            command.wrap(&[c"attach", &c_path(&command.directory)?])?;
-        }
-        LiveFiles::ReadOnlyCopy if planner.job_plan.workspace == Some(WorkspaceMode::Copied) => {
-            command.wrap(&[c"protect", &c_path(&planner.zg.join(WORKSPACE))?])?;
+        LiveFiles::OfGang | LiveFiles::OfClient => command.wrap("attach", Some(&planner.directory)),
+        LiveFiles::ReadOnlyCopy if is_copied => {
+            command.wrap("protect", Some(&planner.zg.join(WORKSPACE)));
         }
         LiveFiles::ReadOnlyCopy => {
-            let project_dir = planner.zg.join(shown_project_place(planner.chunk));
-            command.wrap(&[c"seal", &c_path(&project_dir)?])?;
+            command.wrap("seal", Some(&planner.zg.join(plan.shown_project_place())));
         }
     }
-    Ok(command)
+    command
 }
 
 /// The slot process must not wait for a file server, so a session enters its directory itself.
-pub(super) fn wrap_session(
-    planner: &Planner<'_>,
-    mut command: Command,
-) -> Result<Command, NulByte> {
+pub(super) fn wrap_session(planner: &Planner<'_>, mut command: Command) -> Command {
     if planner.job_plan.live_files.are_mounted() {
-        let directory = std::mem::replace(&mut command.directory, "/".into());
-        command.wrap(&[c"enter", &c_path(&directory)?])?;
+        command.directory = "/".into();
+        command.wrap("enter", Some(&planner.directory));
     }
-    Ok(command)
+    command
 }

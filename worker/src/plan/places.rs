@@ -4,18 +4,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use sandbox::WORKSPACE;
-use wire::job::{JobSpec, Project};
+use wire::job::Project;
 use wire::path::{as_path, is_within};
 use wire::workspace::JobWorkspace;
-
-/// True if the job's files are at other paths than on the user's computer. An image has the project
-/// directory at `WORK_DIRECTORY` in both modes.
-pub(crate) fn moves_files(spec: &JobSpec) -> bool {
-    let project = &spec.project;
-    let has_paths =
-        project.workspace.is_some() || project.project_dir.is_some() || !project.mounts.is_empty();
-    project.is_copy && has_paths && spec.inputs.image.is_none()
-}
 
 /// The project directory of a job without an image, relative to `/zg`.
 pub(crate) fn project_place(project: &Project) -> PathBuf {
@@ -71,8 +62,4 @@ pub(super) fn is_inside(path: &Path, directory: &Path) -> bool {
         path.as_os_str().as_bytes(),
         directory.as_os_str().as_bytes(),
     )
-}
-
-pub(super) fn path_bytes(path: &Path) -> Vec<u8> {
-    path.as_os_str().as_bytes().to_vec()
 }

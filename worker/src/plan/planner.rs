@@ -3,17 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use wire::job::JobSpec;
-use wire::path::as_path;
 
 use super::chunk::Chunk;
-use super::copy_paths::CopyPaths;
+use super::files::copy::CopyPaths;
 use super::host::Host;
 use super::job::JobPlan;
-use super::places::{in_subdirectory, moves_files, path_bytes};
+use super::places::in_subdirectory;
 use super::slot::SlotPlace;
 use super::staged::StagedInputs;
 
-pub(super) struct Planner<'a> {
+pub(crate) struct Planner<'a> {
     pub(super) host: &'a Host,
     pub(super) spec: &'a JobSpec,
     pub(super) job_plan: &'a JobPlan,
@@ -22,7 +21,7 @@ pub(super) struct Planner<'a> {
     pub(super) slot: &'a SlotPlace<'a>,
     /// The slot's directory `zg`, as the program sees it.
     pub(super) zg: PathBuf,
-    pub(super) copy_paths: CopyPaths<'a>,
+    pub(super) paths: CopyPaths<'a>,
     /// The working directory, as the program sees it.
     pub(super) directory: PathBuf,
     /// The run's own working directory in `zg`. It differs from `directory` if the job or the image
@@ -31,7 +30,7 @@ pub(super) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         host: &'a Host,
         chunk: &'a Chunk,
         staged: &'a StagedInputs<'a>,
@@ -39,7 +38,7 @@ impl<'a> Planner<'a> {
     ) -> Self {
         let spec = &chunk.job.spec;
         let zg = chunk.plan.zg_directory(slot.path);
-        let scratch = in_subdirectory(&spec.project, &zg.join(shown_project_place(chunk)));
+        let scratch = in_subdirectory(&spec.project, &zg.join(chunk.plan.shown_project_place()));
         let directory = other_directory(chunk, staged).unwrap_or_else(|| scratch.clone());
 
         Self {
@@ -50,7 +49,7 @@ impl<'a> Planner<'a> {
             staged,
             slot,
             zg,
-            copy_paths: CopyPaths::new(spec, staged.workspace),
+            paths: CopyPaths::new(spec, staged.workspace),
             directory,
             scratch,
         }
@@ -63,24 +62,24 @@ impl<'a> Planner<'a> {
 
     /// Makes the paths in an argument or in the value of a variable lead into the run's copy.
     pub(super) fn adjust_word(&self, word: &[u8]) -> Vec<u8> {
-        self.copy_paths.adjust_word(word, &self.zg)
+        self.paths.adjust_word(word, &self.zg)
     }
 
     /// Makes a path lead into the run's copy.
-    pub(super) fn adjust_path(&self, path: &[u8]) -> Vec<u8> {
-        self.copy_paths.adjust_path(path, &self.zg)
+    pub(super) fn adjust_path(&self, path: &Path) -> PathBuf {
+        self.paths.adjust_path(path, &self.zg)
     }
 
     /// Where the program finds the home directory of the user's computer.
-    pub(super) fn workspace_home(&self) -> Option<Vec<u8>> {
+    pub(super) fn workspace_home(&self) -> Option<PathBuf> {
         let home = self.spec.project.workspace.as_ref()?.home()?;
-        Some(self.adjust_path(&path_bytes(home)))
+        Some(self.adjust_path(home))
     }
 
     /// The directory of the machine with the run's inputs, which has the layout of `/zg`.
     pub(super) fn inputs(&self) -> Option<PathBuf> {
         let inputs = || self.chunk.own_files(&self.host.directory).join("zg");
-        self.job_plan.shows_inputs.then(inputs)
+        self.job_plan.layer.map(|_| inputs())
     }
 
     /// The directory of the machine with the job's program, if that came as a file.
@@ -104,29 +103,13 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// The directory below `/zg` at which programs find the project directory.
-pub(super) fn shown_project_place(chunk: &Chunk) -> &Path {
-    if moves_files(&chunk.job.spec) {
-        &chunk.plan.project_place
-    } else {
-        Path::new("work")
-    }
-}
-
-/// The project directory, if it appears at the path that it has on the user's machine.
-pub(super) fn original_project_dir(chunk: &Chunk) -> Option<&Path> {
-    let spec = &chunk.job.spec;
-    let project_dir = spec.project.project_dir.as_deref().map(as_path);
-    project_dir.filter(|_| chunk.plan.has_sandbox() && !moves_files(spec))
-}
-
 /// The working directory, unless it is `Planner::scratch`.
 fn other_directory(chunk: &Chunk, staged: &StagedInputs<'_>) -> Option<PathBuf> {
     let spec = &chunk.job.spec;
     if let Some(cwd) = &spec.host.cwd {
         return Some(chunk.path_on_machine(cwd));
     }
-    if let Some(project_dir) = original_project_dir(chunk) {
+    if let Some(project_dir) = &chunk.plan.original_project_dir {
         return Some(in_subdirectory(&spec.project, project_dir));
     }
 

@@ -1,91 +1,110 @@
 //! The plan of a run: everything that is needed to start its program and to collect its outputs.
 
-use std::ffi::CString;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
 
-use sandbox::{Credentials, LiveOrder, c_string};
+use sandbox::{Limits, NulByte, StartProgram, WorkingDirectory};
 use wire::stream::SessionCommand;
 
-use super::chunk::Chunk;
 use super::command::Command;
-use super::container::{ContainerPlan, credentials_of};
+use super::container::ContainerPlan;
 use super::environment::{roster_variable, variables};
 use super::error::{PlanError, UnusableImage};
-use super::host::Host;
-use super::limits::Limits;
-use super::live;
-use super::mounts::Mounts;
-use super::outputs::Outputs;
+use super::job::WorkLayer;
 use super::planner::Planner;
-use super::slot::SlotPlace;
-use super::staged::StagedInputs;
-use super::streams::Streams;
+use super::streams::streams;
+use super::{files, live};
 use crate::host::container_runtime::{ContainerRuntime, NoRuntime};
 
 /// Plain data, like the runtime specification of an OCI container.
 #[derive(Debug)]
 pub(crate) struct RunPlan {
-    pub(crate) command: Command,
-    /// The complete environment, with each environment variable as `NAME=value`.
-    pub(crate) environment: Vec<CString>,
-    /// `None` = the user of the worker.
-    pub(crate) user: Option<Credentials>,
-    pub(crate) streams: Streams,
-    pub(crate) mounts: Mounts,
-    pub(crate) live: Option<LiveOrder>,
-    pub(crate) limits: Limits,
-    pub(crate) outputs: Outputs,
+    pub(crate) start: StartProgram,
     /// Set if a container runtime starts the program. Otherwise the slot process does.
     pub(crate) container: Option<ContainerPlan>,
+    /// True if everything that the packer would read is in the slot, which the slot process sees as
+    /// `/zg`. The files of other accounts are always left to a process without privileges.
+    pub(crate) may_pack_in_slot: bool,
 }
 
 impl RunPlan {
-    pub(crate) fn new(
-        host: &Host,
-        chunk: &Chunk,
-        staged: &StagedInputs<'_>,
-        slot: &SlotPlace<'_>,
-    ) -> Result<Self, PlanError> {
-        let planner = &Planner::new(host, chunk, staged, slot);
-        let limits = Limits::new(planner);
-        let mounts = Mounts::new(planner)?;
-        let mut user = chunk.user.as_ref().map(|user| user.ids.clone());
+    pub(crate) fn new(planner: &Planner<'_>) -> Result<Self, PlanError> {
+        let Planner {
+            chunk,
+            spec,
+            job_plan,
+            ..
+        } = planner;
+        let files = files::table(planner);
+        let may_pack_in_slot = job_plan.has_sandbox()
+            && job_plan.layer != Some(WorkLayer::Copies)
+            && files.outputs.directory == WorkingDirectory::Slot
+            && !chunk.job.is_foreign;
+
+        let mut start = StartProgram {
+            variables: variables(planner),
+            umask: spec.host.umask.or(spec.command.inherited.umask),
+            streams: streams(planner),
+            live: live::order(planner, &files.mounts),
+            files,
+            limits: limits(planner),
+            has_checkpoints: chunk.has_checkpoints(),
+            checkpoint: planner.checkpoint(),
+            ..of_run(planner)
+        };
+        start.variables.extend(live::attach_variable(planner));
 
         let mut container = None;
-        let command = match staged.image {
-            Some(unpacked) => {
-                let runtime = unpacked.runtime.as_ref().map_err(NoRuntime::clone)?;
-                let image = unpacked.image.as_ref().map_err(UnusableImage::clone)?;
-                let command = Command::in_image(planner, image)?;
-
-                // The container runs as the user of the job's account. Only operators' containers
-                // run as the user that the image specifies.
-                let ids = user.get_or_insert_with(|| credentials_of(image));
-                let root = &unpacked.root;
-                container = Some(ContainerPlan::new(
-                    planner, runtime, root, image, ids, &mounts,
-                )?);
-                command
-            }
-            None => live::wrap_program(planner, Command::new(planner)?)?,
-        };
-
-        let mut environment = variables(planner, &limits)?;
-        if let Some(roster) = chunk.roster.as_ref().filter(|_| container.is_none()) {
-            environment.insert(0, roster_variable(roster)?);
+        if let Some(unpacked) = planner.staged.image {
+            let runtime = unpacked.runtime.as_ref().map_err(NoRuntime::clone)?;
+            let image = unpacked.image.as_ref().map_err(UnusableImage::clone)?;
+            Command::in_image(planner, image)?.set_in(&mut start);
+            let plan = ContainerPlan::new(planner, runtime, &unpacked.root, image, &mut start);
+            container = Some(plan?);
+        } else {
+            live::wrap_program(planner, Command::new(planner)).set_in(&mut start);
+            start
+                .variables
+                .splice(..0, chunk.roster.as_deref().map(roster_variable));
         }
-        environment.extend(live::attach_variable(planner));
 
+        start.check()?;
         Ok(Self {
-            command,
-            environment,
-            live: live::order(planner, &mounts)?,
-            streams: Streams::new(planner),
-            outputs: Outputs::new(planner, &mounts, user.clone())?,
-            user,
-            mounts,
-            limits,
+            start,
             container,
+            may_pack_in_slot,
         })
+    }
+}
+
+/// The part of a command that a run shares with its sessions.
+fn of_run(planner: &Planner<'_>) -> StartProgram {
+    let chunk = planner.chunk;
+    StartProgram {
+        run: chunk.id,
+        user: chunk.user.as_ref().map(|user| user.ids.clone()),
+        ..StartProgram::default()
+    }
+}
+
+fn limits(planner: &Planner<'_>) -> Limits {
+    let Planner {
+        host,
+        chunk,
+        spec,
+        slot,
+        ..
+    } = planner;
+    let denied = slot.gpus.iter().flat_map(|gpus| &gpus.denied_devices);
+
+    Limits {
+        memory: chunk.memory,
+        shown_memory: chunk.memory.unwrap_or(host.memory),
+        stack: spec.host.stack_limit.or(spec.command.inherited.stack_limit),
+        cpus_milli: chunk.cpus_milli,
+        cpus: slot.cpus.to_vec(),
+        output_size_max: host.output_size_max,
+        denied_devices: denied.cloned().collect(),
     }
 }
 
@@ -94,31 +113,29 @@ impl RunPlan {
 #[derive(Debug)]
 pub(crate) enum SessionPlan {
     /// The slot process starts the command.
-    InSlot {
-        command: Command,
-        environment: Vec<CString>,
-        user: Option<Credentials>,
-    },
+    InSlot(Box<StartProgram>),
     /// The runtime adds a process to the run's container, with one more environment variable.
     InContainer {
         runtime: ContainerRuntime,
-        words: Vec<CString>,
-        variable: CString,
+        words: Vec<OsString>,
+        variable: OsString,
     },
 }
 
 impl SessionPlan {
-    pub(crate) fn new(
-        host: &Host,
-        chunk: &Chunk,
-        staged: &StagedInputs<'_>,
-        slot: &SlotPlace<'_>,
-        session: &SessionCommand,
-    ) -> Result<Self, PlanError> {
-        let words = session.words.iter().map(|word| c_string(&**word));
-        let words = words.collect::<Result<Vec<_>, _>>()?;
-        let variable = c_string([b"TERM=", &session.terminal_type[..]].concat())?;
-        if let Some(image) = staged.image {
+    pub(crate) fn new(planner: &Planner<'_>, session: &SessionCommand) -> Result<Self, PlanError> {
+        let words: Vec<_> = session
+            .words
+            .iter()
+            .cloned()
+            .map(OsString::from_vec)
+            .collect();
+        let variable = OsString::from_vec([b"TERM=", &session.terminal_type[..]].concat());
+        words
+            .iter()
+            .chain([&variable])
+            .try_for_each(NulByte::check)?;
+        if let Some(image) = planner.staged.image {
             return Ok(Self::InContainer {
                 runtime: image.runtime.clone()?,
                 words,
@@ -126,13 +143,10 @@ impl SessionPlan {
             });
         }
 
-        let planner = &Planner::new(host, chunk, staged, slot);
-        let mut environment = variables(planner, &Limits::new(planner))?;
-        environment.push(variable);
-        Ok(Self::InSlot {
-            command: live::wrap_session(planner, Command::of_session(planner, words)?)?,
-            environment,
-            user: chunk.user.as_ref().map(|user| user.ids.clone()),
-        })
+        let mut start = of_run(planner);
+        live::wrap_session(planner, Command::of_session(planner, words)?).set_in(&mut start);
+        start.variables = variables(planner);
+        start.variables.push(variable);
+        Ok(Self::InSlot(start.into()))
     }
 }

@@ -1,7 +1,7 @@
 //! The slot of a run: what the run requires of it, and what its plan needs to know about it.
 
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use wire::{Hash, JobId, SandboxLevel};
 
@@ -20,7 +20,7 @@ pub(crate) struct SlotPlace<'a> {
     /// `None` if the machine has no GPUs.
     pub(crate) gpus: Option<RunGpus>,
     /// The `StagedInputs::own_paths` of the previous run, if the slot has kept its copy.
-    pub(crate) earlier_paths: &'a [Vec<u8>],
+    pub(crate) earlier_paths: &'a [PathBuf],
 }
 
 /// The next run's requirements for its slot.
@@ -100,6 +100,6 @@ fn places(chunk: &Chunk, machine: Option<&MachineLayout>) -> Option<Hash> {
         .chain(in_place.map(|path| path.as_os_str().as_bytes()))
         .chain(top_level.iter().map(|stamp| &stamp.0[..]))
         .collect();
-    let flags = [spec.host.host_tmp, spec.project.is_copy].map(u8::from);
+    let flags = [spec.host.host_tmp, chunk.plan.layout.keeps_paths()].map(u8::from);
     (!paths.is_empty()).then(|| content::hash_bytes(&[&paths.join(&0)[..], &flags].concat()))
 }

@@ -15,10 +15,10 @@ use crate::host::container_runtime::{ContainerRuntime, NoRuntime};
 #[derive(Default)]
 pub(crate) struct StagedInputs<'a> {
     pub(crate) workspace: Option<StoredWorkspace<'a>>,
-    /// See `StartProgram::layers`.
+    /// See `OverlayOrder::layers`.
     pub(crate) layers: Vec<PathBuf>,
-    /// The inputs that only this chunk has, in the form of `CopyOrder::renewed`.
-    pub(crate) own_paths: &'a [Vec<u8>],
+    /// The inputs that only this chunk has, each as its `copy_path`.
+    pub(crate) own_paths: &'a [PathBuf],
     /// The input directories that programs could change.
     pub(crate) shared_inputs: &'a [SharedInputs],
     /// Set if the run reads the worker's own directories through the mount.

@@ -1,7 +1,7 @@
 //! Plans for combinations of options. Snapshots show how a plan differs from that of a plain job in
 //! a sandbox, which has a snapshot of its own.
 
-use std::ffi::CString;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,7 +9,9 @@ use gang::Roster;
 use image::{Engine, Image, User};
 use insta::assert_snapshot;
 use job::{LINE_COLUMN, TableRow};
-use sandbox::{Credentials, ShownDirectory, WorkspaceAreas};
+use sandbox::{
+    BackendOrder, Credentials, Mount, Outputs, Source, WorkingDirectory, WorkspaceAreas, Writes,
+};
 use wire::gang::{GangStart, MemberAddress};
 use wire::job::{ChunkInput, Input, JobCache, JobMount, JobSpec, MountKind, STDIN_PATH};
 use wire::stream::ClientStdin;
@@ -20,9 +22,9 @@ use super::chunk::Chunk;
 use super::container::ContainerPlan;
 use super::error::PlanError;
 use super::host::Host;
-use super::job::JobPlan;
+use super::job::{JobPlan, WorkLayer};
 use super::machine::MachineLayout;
-use super::outputs::Outputs;
+use super::planner::Planner;
 use super::run::RunPlan;
 use super::slot::{SlotNeeds, SlotPlace};
 use super::staged::{StagedInputs, UnpackedImage};
@@ -269,16 +271,16 @@ impl Case {
             gpus: self.has_gpu.then_some(gpus),
             earlier_paths: &[],
         };
-        RunPlan::new(&self.host, &self.chunk(), &staged, &slot)
+        RunPlan::new(&Planner::new(&self.host, &self.chunk(), &staged, &slot))
     }
 
     fn lines(&self) -> Lines {
         let chunk = self.chunk();
         let mut lines = Lines::default();
-        lines.add_job(&chunk.plan);
+        lines.add_job(&chunk);
         lines.add_needs(SlotNeeds::of(&chunk, self.machine.as_ref(), None));
         match self.plan() {
-            Ok(plan) => lines.add_run(&plan),
+            Ok(plan) => lines.add_run(&plan, &chunk.plan),
             Err(error) => lines.add("error", error),
         }
         lines
@@ -328,13 +330,22 @@ impl Lines {
             .replace(&JobId([3; 16]).to_string(), "CHUNK")
     }
 
-    fn add_job(&mut self, plan: &JobPlan) {
+    fn add_job(&mut self, chunk: &Chunk) {
+        let plan = &chunk.plan;
         self.add("job.isolation", format!("{:?}", plan.isolation));
-        self.show("job.layer", plan.layer);
-        self.show("job.workspace", plan.workspace);
+        self.show("job.layer", plan.layer.unwrap_or(WorkLayer::Overlay));
+        let mode = match &plan.mounted_workspace {
+            Some(mounted) if mounted.path == Path::new("/") => "Whole",
+            Some(_) => "ProjectDir",
+            None => "Copied",
+        };
+        self.show(
+            "job.workspace",
+            chunk.job.spec.project.workspace.as_ref().map(|_| mode),
+        );
         self.show("job.lacks_mount", plan.lacks_mount);
         self.show("job.writes_inputs", plan.writes_inputs);
-        self.show("job.checks_inputs", plan.checks_inputs);
+        self.show("job.checks_inputs", plan.checks_inputs());
         self.show("job.has_chunk_inputs", plan.has_chunk_inputs);
         self.show("job.traces_machine", plan.traces_machine);
     }
@@ -347,13 +358,14 @@ impl Lines {
         self.show("slot.is_foreign", needs.is_foreign);
     }
 
-    fn add_run(&mut self, plan: &RunPlan) {
-        self.show("program", &plan.command.program);
-        self.show("arguments", &plan.command.arguments);
-        self.show("directory", &plan.command.directory);
-        self.show("umask", plan.command.umask.map(|it| format!("{it:o}")));
-        self.show("user", plan.user.as_ref().map(|it| [it.user, it.group]));
-        for variable in &plan.environment {
+    fn add_run(&mut self, plan: &RunPlan, job: &JobPlan) {
+        let start = &plan.start;
+        self.show("program", &start.program);
+        self.show("arguments", &start.arguments);
+        self.show("directory", &start.directory);
+        self.show("umask", start.umask.map(|it| format!("{it:o}")));
+        self.show("user", start.user.as_ref().map(|it| [it.user, it.group]));
+        for variable in &start.variables {
             let (name, value) = split(variable);
             if LAUNCHER_PREFIXES.iter().any(|it| name.starts_with(it)) {
                 continue;
@@ -365,30 +377,48 @@ impl Lines {
             );
         }
 
-        let streams = &plan.streams;
-        let stdin = streams.stdin.as_ref();
-        let stdin = stdin.map(|(files, path)| files.join(wire::path::as_path(path)));
-        self.show("streams.stdin", stdin);
+        let streams = &start.streams;
+        let input = streams.stdin_inputs.as_ref().zip(streams.stdin.as_ref());
+        self.show("streams.stdin", input.map(|(files, path)| files.join(path)));
         self.show("streams.connected", streams.connected);
-        self.show("streams.stdin_file", &streams.stdin_file);
         self.show("streams.stdout_file", &streams.stdout_file);
         self.show("streams.stderr_file", &streams.stderr_file);
 
-        let mounts = &plan.mounts;
-        let home = mounts.home.as_deref().map(String::from_utf8_lossy);
-        self.show("mounts.inputs", &mounts.inputs);
-        self.show("mounts.is_copy", mounts.copy.is_some());
-        self.show("mounts.machine_overlay", &mounts.machine_overlay);
-        self.show("mounts.project_place", &mounts.project_place);
-        self.show("mounts.program_directory", &mounts.program_directory);
-        self.show("mounts.checkpoint", &mounts.checkpoint);
-        self.show("mounts.hosts", &mounts.hosts);
-        self.show("mounts.home", home);
-        for shown in &mounts.shown {
-            self.show("mounts.shown", describe(shown));
+        let files = &start.files;
+        let program = files
+            .mounts
+            .iter()
+            .find(|mount| mount.at.ends_with("zg/bin"));
+        let program = program.map(|mount| &*mount.path).or(start
+            .program
+            .parent()
+            .filter(|bin| bin.starts_with("/w/jobs")));
+        self.show("mounts.inputs", &files.inputs);
+        self.show(
+            "mounts.is_copy",
+            matches!(files.backend, BackendOrder::Copies(_)),
+        );
+        self.show(
+            "mounts.machine_overlay",
+            match &files.backend {
+                BackendOrder::Overlay(order) if order.at != Path::new("/zg") => Some(&order.at),
+                _ => None,
+            },
+        );
+        self.show("mounts.project_place", &job.project_place);
+        self.show("mounts.program_directory", program);
+        self.show("mounts.checkpoint", &start.checkpoint);
+        self.show("mounts.hosts", &files.hosts);
+        self.show("mounts.home", &files.home);
+        for mount in files
+            .mounts
+            .iter()
+            .filter(|mount| plan.container.is_none() && !mount.is_fixed())
+        {
+            self.show("mounts.shown", describe(mount));
         }
 
-        for point in plan.live.iter().flat_map(|live| &live.points) {
+        for point in start.live.iter().flat_map(|live| &live.points) {
             let source = match &point.source {
                 Some(source) => format!("live {source:?}"),
                 None if point.is_read_only => "the snapshot, read-only".into(),
@@ -400,7 +430,7 @@ impl Lines {
             );
         }
 
-        let limits = &plan.limits;
+        let limits = &start.limits;
         self.show("limits.memory", limits.memory);
         self.show("limits.shown_memory", limits.shown_memory);
         self.show("limits.cpus_milli", limits.cpus_milli);
@@ -408,9 +438,14 @@ impl Lines {
         self.show("limits.output_size_max", limits.output_size_max);
         self.show("limits.denied_devices", &limits.denied_devices);
 
-        self.add_outputs(&plan.outputs);
+        self.add_outputs(&files.outputs);
+        let is_relocated =
+            matches!(&files.backend, BackendOrder::Copies(order) if order.relocation.is_some());
+        self.show("outputs.has_relocation", is_relocated);
+        self.show("outputs.may_pack_in_slot", plan.may_pack_in_slot);
+        self.show("outputs.has_agent", files.outputs.has_agent);
         if let Some(container) = &plan.container {
-            self.add_container(container);
+            self.add_container(container, &files.mounts);
         }
     }
 
@@ -418,7 +453,9 @@ impl Lines {
         for pattern in &outputs.patterns {
             self.add("outputs.pattern", String::from_utf8_lossy(pattern));
         }
-        self.show("outputs.foreign_directory", &outputs.foreign_directory);
+        let foreign =
+            Some(&outputs.directory).filter(|directory| **directory != WorkingDirectory::Slot);
+        self.show("outputs.foreign_directory", foreign);
         self.show("outputs.project_dirs", &outputs.project_dirs);
         if let Some(WorkspaceAreas { work, outer, .. }) = &outputs.workspace {
             for area in work.iter().chain(outer) {
@@ -428,39 +465,41 @@ impl Lines {
                 );
             }
         }
-        self.show("outputs.has_relocation", outputs.relocation.is_some());
-        self.show("outputs.may_pack_in_slot", outputs.may_pack_in_slot);
-        self.show("outputs.has_agent", outputs.has_agent);
     }
 
-    fn add_container(&mut self, container: &ContainerPlan) {
+    fn add_container(&mut self, container: &ContainerPlan, mounts: &[Mount]) {
         self.add("container.name", &container.name);
-        for mount in &container.mounts {
-            let access = if mount.is_writable { "rw" } else { "ro" };
+        for mount in mounts {
+            let access = if mount.writes == Writes::Allowed {
+                "rw"
+            } else {
+                "ro"
+            };
             let text = format!(
                 "{} <- {} {access}",
-                mount.path.display(),
-                mount.source.display()
+                mount.at.display(),
+                container.source_of(mount).display()
             );
             self.add("container.mount", text);
         }
     }
 }
 
-fn split(variable: &CString) -> (&str, &str) {
+fn split(variable: &OsString) -> (&str, &str) {
     let text = variable.to_str().expect("variables are text");
     text.split_once('=').expect("it has a value")
 }
 
 /// `AT <- SOURCE`, and how a directory of the machine is mounted.
-fn describe(shown: &ShownDirectory) -> String {
-    let mut text = format!("{:?} <- {:?}", shown.at, shown.source);
-    if let Some(files) = &shown.files {
-        text += &format!(" in {files:?}");
-    }
-    if let Some(in_place) = &shown.in_place {
-        text += &format!(" of the machine, masking {:?}", in_place.masked);
-    }
+fn describe(mount: &Mount) -> String {
+    let Mount {
+        at, path, masked, ..
+    } = mount;
+    let text = match &mount.source {
+        Source::Slot => format!("{at:?} <- {:?}", Path::new("/zg").join(path)),
+        Source::Inputs(files) => format!("{at:?} <- {path:?} in {files:?}"),
+        _ => format!("{at:?} <- {path:?} of the machine, masking {masked:?}"),
+    };
     text.replace('"', "")
 }
 
@@ -471,7 +510,7 @@ fn compared<const N: usize>(cases: [(&str, Case); N]) -> String {
 }
 
 fn variable(plan: &RunPlan, name: &str) -> Option<String> {
-    let mut variables = plan.environment.iter().map(split);
+    let mut variables = plan.start.variables.iter().map(split);
     let (_, value) = variables.find(|(known, _)| *known == name)?;
     Some(value.to_owned())
 }
@@ -636,14 +675,11 @@ fn an_image_supplies_a_command_and_a_working_directory() {
     let plan = job.with(|it| it.command.arguments.clear()).plan();
     let plan = plan.expect("the image has a command");
 
+    assert_eq!(plan.start.arguments, ["/entry", "default"]);
+    assert_eq!(plan.start.directory, Path::new("/srv"));
     assert_eq!(
-        plan.command.arguments,
-        [c"/entry", c"default"].map(CString::from)
-    );
-    assert_eq!(plan.command.directory, Path::new("/srv"));
-    assert_eq!(
-        plan.outputs.foreign_directory,
-        Some(sandbox::WorkingDirectory::Container(c"/srv".into()))
+        plan.start.files.outputs.directory,
+        WorkingDirectory::Container("/srv".into())
     );
 }
 
@@ -691,10 +727,10 @@ fn a_program_sees_the_array_index_of_its_chunk() {
     });
 
     let plan = job.plan().expect("it has no NUL");
-    assert_eq!(plan.command.program.as_c_str(), c"echo");
-    assert_eq!(plan.command.arguments[1].as_c_str(), c"{} {#} b c");
-    assert_eq!(plan.command.directory, Path::new("/zg/work"));
-    assert_eq!(plan.streams.stdin, None);
+    assert_eq!(plan.start.program, Path::new("echo"));
+    assert_eq!(plan.start.arguments[1], "{} {#} b c");
+    assert_eq!(plan.start.directory, Path::new("/zg/work"));
+    assert_eq!(plan.start.streams.stdin, None);
     for (name, value) in [
         ("ZG_CHUNK", "7"),
         ("ZG_ENTRY", "b c"),
@@ -720,13 +756,13 @@ fn a_program_sees_the_array_index_of_its_chunk() {
 fn a_program_sent_with_the_job_runs_under_its_own_name() {
     let mut job = a_job().with(|it| it.command.arguments = vec!["./count".into()]);
     job.job.program = b"#!/bin/sh".to_vec();
-    let command = job.plan().expect("it has no NUL").command;
-    assert_eq!(command.program.as_c_str(), c"/zg/bin/count");
-    assert_eq!(command.arguments[0].as_c_str(), c"./count");
+    let command = job.plan().expect("it has no NUL").start;
+    assert_eq!(command.program, Path::new("/zg/bin/count"));
+    assert_eq!(command.arguments[0], "./count");
 
     job.job.spec.command.arguments.clear();
-    let command = job.plan().expect("it has no NUL").command;
-    assert_eq!(command.arguments[0].as_c_str(), c"program");
+    let command = job.plan().expect("it has no NUL").start;
+    assert_eq!(command.arguments[0], "program");
 }
 
 #[test]
@@ -737,5 +773,5 @@ fn a_relative_directory_starts_at_the_submit_directory() {
     });
 
     let plan = job.plan().expect("it has no NUL");
-    assert_eq!(plan.command.directory, Path::new("/home/u/a/2"));
+    assert_eq!(plan.start.directory, Path::new("/home/u/a/2"));
 }

@@ -1,15 +1,14 @@
 //! The steps that crun and a Docker Engine share: the files of a container, and its end.
 
-use std::ffi::{CStr, CString, OsStr};
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown};
 use std::path::Path;
 
 use image::cdi::ContainerEdits;
 use image::{BindMount, Container, User, engine};
-use sandbox::{ENGINE_AWAY, StartError, StartProgram};
+use sandbox::{ENGINE_AWAY, StartError, StartProgram, Writes};
 
 use super::error::ProgramError;
 use super::{crun, docker};
@@ -22,26 +21,26 @@ use crate::plan::container::{CONTAINER, ContainerPlan};
 /// Exit code of the runtime if it could not start the program.
 const NOT_STARTED: i32 = engine::REFUSED;
 
-/// Creates a container for the program of `start`, and returns the command that runs it.
-pub(super) fn start(
+/// Creates a container for the program of `start`, and turns `start` into the command that runs it.
+pub(super) fn create(
     plan: &ContainerPlan,
-    mut start: StartProgram,
+    start: &mut StartProgram,
     slot: &Path,
     directory: &Directory,
     edits: &ContainerEdits,
-) -> Result<StartProgram, ProgramError> {
+) -> Result<(), ProgramError> {
     let mut mounts = Vec::new();
-    for mount in &plan.mounts {
+    for mount in &start.files.mounts {
         mounts.push(BindMount {
-            source: text(&mount.source)?,
-            path: text(&mount.path)?,
-            is_writable: mount.is_writable,
+            source: text(plan.source_of(mount))?,
+            path: text(&mount.at)?,
+            is_writable: mount.writes == Writes::Allowed,
         });
     }
     let container = Container {
         name: &plan.name,
         arguments: &texts(&start.arguments)?,
-        directory: &c_text(&start.directory)?,
+        directory: &text(&start.directory)?,
         environment: &texts(&start.variables)?,
         user: &plan.user,
         mounts: &mounts,
@@ -59,7 +58,7 @@ pub(super) fn start(
         give(path, &plan.user).map_err(FileError::at(&at))?;
     }
 
-    start.is_runtime = true;
+    start.variables.clear();
     match &plan.runtime {
         ContainerRuntime::Crun(program) => {
             crun::start(program, &container, &plan.root, start, slot, directory)
@@ -74,26 +73,26 @@ pub(super) fn start(
 pub(super) fn join(
     runtime: &ContainerRuntime,
     session: u64,
-    words: Vec<CString>,
-    variable: CString,
+    words: Vec<OsString>,
+    variable: &OsStr,
     has_terminal: bool,
     slot: &Path,
 ) -> Result<StartProgram, ProgramError> {
     let start = match runtime {
         ContainerRuntime::Crun(program) => {
-            crun::join(program, session, &words, &variable, has_terminal, slot)?
+            crun::join(program, session, &words, variable, has_terminal, slot)?
         }
         ContainerRuntime::Docker(engine) => {
-            docker::join(engine, words, &variable, has_terminal, slot)?
+            docker::join(engine, words, variable, has_terminal, slot)
         }
     };
 
     let variables = [
-        c"PATH=/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin",
-        c"HOME=/",
+        "PATH=/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin",
+        "HOME=/",
     ];
     Ok(StartProgram {
-        variables: variables.map(CString::from).into(),
+        variables: variables.map(OsString::from).into(),
         ..start
     })
 }
@@ -126,12 +125,8 @@ fn text(string: impl AsRef<OsStr>) -> Result<String, ProgramError> {
         .ok_or_else(|| ProgramError::NotUtf8(string.to_owned()))
 }
 
-fn c_text(string: &CStr) -> Result<String, ProgramError> {
-    text(OsStr::from_bytes(string.to_bytes()))
-}
-
-fn texts(strings: &[CString]) -> Result<Vec<String>, ProgramError> {
-    strings.iter().map(|string| c_text(string)).collect()
+fn texts(strings: &[OsString]) -> Result<Vec<String>, ProgramError> {
+    strings.iter().map(text).collect()
 }
 
 /// Determines how a container's program ended from the runtime's exit code. A program killed by a

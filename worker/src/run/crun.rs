@@ -1,6 +1,6 @@
 //! Executes the plan of a container with crun, in the slot's process and cgroup.
 
-use std::ffi::{CStr, CString};
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io;
 use std::os::unix::fs::symlink;
@@ -8,7 +8,7 @@ use std::path::Path;
 
 use image::{Container, engine};
 use node::remove::remove_tree;
-use sandbox::{StartProgram, c_path};
+use sandbox::{Launcher, StartProgram};
 use serde_json::Value;
 
 use super::error::ProgramError;
@@ -24,40 +24,37 @@ const LOG: &str = engine::LOG;
 
 /// Arguments for crun, which runs in the container's directory. Its cgroup support is disabled,
 /// because the slot already has a cgroup.
-const RUNTIME_ARGUMENTS: [&CStr; 7] = [
-    c"crun",
-    c"--cgroup-manager=disabled",
-    c"--root=state",
-    c"--log=log",
-    c"run",
-    c"--bundle=.",
-    c"chunk",
+const RUNTIME_ARGUMENTS: [&str; 7] = [
+    "crun",
+    "--cgroup-manager=disabled",
+    "--root=state",
+    "--log=log",
+    "run",
+    "--bundle=.",
+    "chunk",
 ];
 /// The runtime's state of a running container.
 const STATE: &str = "state/chunk";
 
-/// Writes the settings of a container whose image is at `root`, and returns the command that runs
-/// it with crun, which is at `program`.
+/// Writes the settings of a container whose image is at `root`, and makes `start` run it with
+/// crun, which is at `program`.
 pub(super) fn start(
     program: &Path,
     container: &Container<'_>,
     root: &Path,
-    start: StartProgram,
+    start: &mut StartProgram,
     slot: &Path,
     directory: &Directory,
-) -> Result<StartProgram, ProgramError> {
+) -> Result<(), ProgramError> {
     let at = slot.join(CONTAINER);
     let settings = container.config(&at.join("root"));
     prepare(&at, root, &directory.mount_points(), &settings).map_err(FileError::at(&at))?;
 
-    Ok(StartProgram {
-        program: c_path(program)?,
-        arguments: RUNTIME_ARGUMENTS.map(CString::from).into(),
-        variables: Vec::new(),
-        directory: c_path(slot)?,
-        container: Some(c_path(&at)?),
-        ..start
-    })
+    start.program = program.into();
+    start.arguments = RUNTIME_ARGUMENTS.map(OsString::from).into();
+    start.directory = slot.into();
+    start.launcher = Launcher::Runtime(at);
+    Ok(())
 }
 
 /// Creates the files that crun needs.
@@ -81,8 +78,8 @@ fn prepare(at: &Path, root: &Path, points: &Path, settings: &[u8]) -> io::Result
 pub(super) fn join(
     program: &Path,
     session: u64,
-    words: &[CString],
-    variable: &CStr,
+    words: &[OsString],
+    variable: &OsStr,
     has_terminal: bool,
     slot: &Path,
 ) -> Result<StartProgram, ProgramError> {
@@ -93,22 +90,14 @@ pub(super) fn join(
         .map_err(FileError::at(&process))
         .map_err(ProgramError::SessionSettings)?;
 
-    let file = c_path(&process)?;
     let [name, manager, state, log, .., chunk] = RUNTIME_ARGUMENTS;
-    let arguments = [
-        name,
-        manager,
-        state,
-        log,
-        c"exec",
-        c"--process",
-        &file,
-        chunk,
-    ];
+    let mut arguments =
+        Vec::from([name, manager, state, log, "exec", "--process"].map(OsString::from));
+    arguments.extend([process.into(), chunk.into()]);
     Ok(StartProgram {
-        program: c_path(program)?,
-        arguments: arguments.map(CString::from).into(),
-        directory: c_path(&at)?,
+        program: program.into(),
+        arguments,
+        directory: at,
         ..StartProgram::default()
     })
 }
@@ -117,8 +106,8 @@ pub(super) fn join(
 /// the main program, with `words` as the arguments and one more environment variable.
 fn beside(
     at: &Path,
-    words: &[CString],
-    variable: &CStr,
+    words: &[OsString],
+    variable: &OsStr,
     has_terminal: bool,
 ) -> io::Result<Vec<u8>> {
     let mut settings: Value = serde_json::from_slice(&fs::read(at.join(SETTINGS))?)?;

@@ -4,23 +4,32 @@ use std::sync::Arc;
 
 use image::{Engine, Port};
 use sandbox::outcome::SlotContents;
+use sandbox::{Credentials, RunFiles};
 use wire::record::RunTotals;
 
 use super::last_save::LastSave;
 use crate::core::Take;
 use crate::host::container_runtime::ContainerRuntime;
 use crate::host::directory::Directory;
-use crate::plan::outputs::Outputs;
 use crate::plan::staged::StagedInputs;
 use crate::plan::staged::UnpackedImage;
 use crate::stage::chunk_run::ChunkRun;
+
+/// The part of a run's plan that applies after its end. See the same fields of `PackOrder`.
+#[derive(Debug, Default)]
+pub(crate) struct Packing {
+    pub(crate) user: Option<Credentials>,
+    pub(crate) files: RunFiles,
+    /// See `RunPlan::may_pack_in_slot`.
+    pub(crate) may_be_in_slot: bool,
+}
 
 /// The run that occupies a slot.
 #[derive(Debug)]
 pub(crate) struct CurrentRun {
     pub(crate) run: ChunkRun,
-    /// What the packer collects. Set when the program is started.
-    pub(crate) outputs: Outputs,
+    /// Set when the program is started.
+    pub(crate) packing: Packing,
     /// Which outputs are collected. Set once the program has ended.
     pub(crate) take: Option<Take>,
     /// What the program has left in its slot. Set once it has ended.
@@ -68,7 +77,7 @@ impl CurrentRun {
     pub(crate) fn new(run: ChunkRun) -> Self {
         Self {
             run,
-            outputs: Outputs::default(),
+            packing: Packing::default(),
             take: None,
             contents: SlotContents::default(),
             is_ending: false,

@@ -3,8 +3,6 @@
 
 use std::ffi::OsString;
 
-use sandbox::NulByte;
-
 use crate::host::file_error::FileError;
 use crate::host::gpus::UndescribedGpu;
 use crate::plan::error::PlanError;
@@ -14,8 +12,6 @@ use crate::plan::error::PlanError;
 pub(crate) enum ProgramError {
     #[error(transparent)]
     Plan(#[from] PlanError),
-    #[error(transparent)]
-    NulByte(#[from] NulByte),
     #[error("'{}' is not UTF-8, which containers require", .0.display())]
     NotUtf8(OsString),
     #[error(transparent)]

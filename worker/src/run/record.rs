@@ -10,14 +10,13 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use sandbox::Credentials;
+use sandbox::{BackendOrder, CopyOrder, Credentials, RunFiles};
 use wire::job::{JobOutputs, JobSpec};
 use wire::{DecodeError, JobId, Reader, Record, WallTime, Writer};
 
-use super::current_run::CurrentRun;
+use super::current_run::{CurrentRun, Packing};
 use crate::core::{JobDetails, Take};
 use crate::plan::chunk::Chunk;
-use crate::plan::outputs::Outputs;
 use crate::stage::chunk_run::ChunkRun;
 
 /// The file that names the run of a slot.
@@ -55,8 +54,9 @@ impl RunRecord {
 
     pub(crate) fn set(&self, current: &CurrentRun, started_at: WallTime) -> io::Result<()> {
         let run = &current.run;
+        let Packing { user, files, .. } = &current.packing;
         let mut outputs = run.job.spec.outputs.clone();
-        outputs.patterns.clone_from(&current.outputs.patterns);
+        outputs.patterns.clone_from(&files.outputs.patterns);
         // If the job has its own working directory on the machine, its outputs stay there and need
         // not be collected.
         if run.job.spec.host.cwd.is_some() {
@@ -70,9 +70,9 @@ impl RunRecord {
             attempt: run.attempt,
             started_at,
             outputs,
-            ids: current.outputs.user.clone(),
-            has_copies: current.outputs.has_copies,
-            workspace_areas: current.outputs.workspace.clone(),
+            ids: user.clone(),
+            has_copies: matches!(files.backend, BackendOrder::Copies(_)),
+            workspace_areas: files.outputs.workspace.clone(),
         };
         let mut to = Writer::new();
         to.raw(&[1]).string(&written.to_record());
@@ -115,17 +115,22 @@ pub(crate) fn read(
     let note = Some("the worker stopped while this program was running".to_owned());
     let job = Arc::new(JobDetails::of_spec(id, job_number, spec));
     let run = Chunk::new(number, job, Arc::default(), chunk, attempt);
-    let outputs = Outputs {
+
+    let mut files = RunFiles::default();
+    files.outputs.patterns = run.output_patterns();
+    files.outputs.workspace = workspace_areas;
+    if has_copies {
+        files.backend = BackendOrder::Copies(CopyOrder::default());
+    }
+    let packing = Packing {
         user: ids,
-        patterns: run.output_patterns(),
-        has_copies,
-        workspace: workspace_areas,
-        ..Outputs::default()
+        files,
+        may_be_in_slot: false,
     };
 
     Ok(Some((
         CurrentRun {
-            outputs,
+            packing,
             take,
             note,
             ..CurrentRun::new(ChunkRun::new(run))

@@ -8,11 +8,11 @@ use std::{fs, io};
 use image::{Engine, Port};
 use node::remove::{metadata, remove_tree};
 use rustix::process::geteuid;
-use sandbox::{Group, SLOT_DIRECTORIES, STAMPS, SlotLink, WORKSPACE, slot_directory_mode};
+use sandbox::{COPIED_DIRECTORIES, Group, SLOT_DIRECTORIES, STAMPS, SlotLink, slot_directory_mode};
 use wire::{Hash, Instant, JobId, NodeId, WallTime};
 
-use super::copies::SlotCopy;
 use super::current_run::CurrentRun;
+use super::inputs::SlotInputs;
 use super::record::RunRecord;
 use super::{crun, docker};
 use crate::core::SlotIndex;
@@ -71,12 +71,7 @@ pub(crate) struct Slot {
     /// running and writing here.
     pub(crate) leftover_container: Option<Engine>,
     pub(crate) record: Option<RunRecord>,
-    /// Set while the slot's working directory has copies of inputs, which cleaning then leaves
-    /// there.
-    pub(crate) copy: Option<SlotCopy>,
-    /// Set while `/zg` may have the overlay's copies of directories of these inputs, even if it is
-    /// reset. See `Chunk::inputs`.
-    pub(crate) overlay_inputs: Option<JobId>,
+    pub(super) inputs: SlotInputs,
 }
 
 impl Slot {
@@ -101,8 +96,7 @@ impl Slot {
             changes: 0,
             leftover_container: None,
             record: None,
-            copy: None,
-            overlay_inputs: None,
+            inputs: SlotInputs::None,
         }
     }
 
@@ -113,7 +107,7 @@ impl Slot {
             path: &self.path,
             cpus: &current.cpus,
             gpus: gpus.of_run(&current.run.gpus),
-            earlier_paths: self.copy.as_ref().map_or(&[], |copy| &copy.own_paths),
+            earlier_paths: self.inputs.own_paths(),
         }
     }
 
@@ -173,17 +167,6 @@ impl Slot {
         }
     }
 
-    pub(super) fn copy_size(&self) -> u64 {
-        self.copy.as_ref().map_or(0, |copy| copy.size)
-    }
-
-    /// Makes the next cleaning empty the working directory.
-    pub(crate) fn forget_copy(&mut self) {
-        self.copy = None;
-        self.is_reset = false;
-        self.is_clean = false;
-    }
-
     /// The disk usage of the run, not counting the copies of its inputs. Visits up to `entries_max`
     /// directory entries.
     pub(crate) fn held(&self, entries_max: u64) -> Held {
@@ -198,7 +181,7 @@ impl Slot {
 
         let named = held_by_tree(&self.path, entries_max);
         Held {
-            bytes: named.bytes.saturating_sub(self.copy_size()) + deleted.iter().sum::<u64>(),
+            bytes: named.bytes.saturating_sub(self.inputs.size()) + deleted.iter().sum::<u64>(),
             inodes: named.inodes + deleted.len() as u64,
         }
     }
@@ -351,7 +334,7 @@ impl Slot {
     /// Replaces everything in `/zg` with empty directories, except for the copies of inputs.
     fn replace_directories(&mut self, sweeper: &mut Sweeper) -> io::Result<()> {
         self.changes += 1;
-        if self.copy.is_none() {
+        if !self.has_copy() {
             remove_tree(&self.path.join(STAMPS))?;
         }
 
@@ -366,8 +349,8 @@ impl Slot {
         for entry in fs::read_dir(&zg)? {
             let entry = entry?;
             let name = entry.file_name();
-            let is_copy = self.copy.is_some() && (name == "work" || name == WORKSPACE);
-            if is_copy && entry.file_type()?.is_dir() {
+            let is_kept = self.has_copy() && COPIED_DIRECTORIES.iter().any(|kept| name == *kept);
+            if is_kept && entry.file_type()?.is_dir() {
                 continue;
             }
             if fs::remove_dir(entry.path()).is_err() {
@@ -383,7 +366,7 @@ impl Slot {
             }
         }
 
-        self.overlay_inputs = None;
+        self.inputs.forget_overlay();
         self.is_reset = true;
         Ok(())
     }

@@ -1,10 +1,8 @@
 //! The pool of slots: starts and replaces their processes, and collects their events.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -14,7 +12,6 @@ use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
 use sandbox::{
     Group, Groups, PackOrder, SlotEvent, SlotLink, SlotSettings, StartProgram, WORKER_EXECUTABLE,
-    c_string,
 };
 use wire::record::RunLoad;
 use wire::{Instant, JobId, SandboxLevel, WallTime};
@@ -59,7 +56,7 @@ pub(crate) struct SlotPool {
     /// cannot be executed.
     gate: Arc<Mutex<()>>,
     /// Files and directories that programs in a sandbox must not see.
-    hidden: Vec<CString>,
+    hidden: Vec<PathBuf>,
     mount: Option<Arc<Mount>>,
     /// Dropped last, after all slot processes have ended.
     pub(crate) groups: Groups,
@@ -72,16 +69,12 @@ impl SlotPool {
         groups: Groups,
         mount: Option<Arc<Mount>>,
     ) -> io::Result<Self> {
-        let hidden = hidden
-            .iter()
-            .map(|path| c_path(path))
-            .collect::<io::Result<_>>()?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         Ok(Self {
             epoll,
             slots: BTreeMap::new(),
             gate,
-            hidden,
+            hidden: hidden.to_vec(),
             mount,
             groups,
         })
@@ -155,7 +148,7 @@ impl SlotPool {
 
     /// Bytes of the copies of inputs in all slots.
     pub(crate) fn copy_bytes(&self) -> u64 {
-        self.slots.values().map(Slot::copy_size).sum()
+        self.slots.values().map(|slot| slot.inputs.size()).sum()
     }
 
     /// Bytes that copiers are writing now.
@@ -168,7 +161,7 @@ impl SlotPool {
     pub(crate) fn has_other_run_with_copy(&self, index: SlotIndex) -> bool {
         let has_run_and_copy = |slot: &Slot| {
             let current = slot.current.as_ref();
-            slot.copy.is_some() && current.is_some_and(|current| current.not_started.is_none())
+            slot.has_copy() && current.is_some_and(|current| current.not_started.is_none())
         };
         self.slots
             .iter()
@@ -200,7 +193,7 @@ impl SlotPool {
             .values_mut()
             .filter_map(|slot| slot.current.as_mut());
         runs.filter(move |current| {
-            current.run.job.id == job && current.run.plan.workspace.is_some()
+            current.run.job.id == job && current.run.job.spec.project.workspace.is_some()
         })
     }
 
@@ -452,24 +445,19 @@ impl SlotPool {
     }
 
     fn spawn(&mut self, index: SlotIndex, level: SandboxLevel) -> io::Result<()> {
-        let directory = c_path(&self.at(index).path)?;
         let is_shared = self.at(index).is_shared;
         let group = self.groups.slot(index, is_shared)?;
         let slot = self.at(index);
         slot.cpu_time_read = None;
         slot.group.clone_from(&group);
 
-        let group = group
-            .iter()
-            .flat_map(|group| group.directories())
-            .map(|path| c_path(path));
-        let group = group.collect::<io::Result<_>>()?;
+        let directory = slot.path.clone();
         let is_foreign = slot.is_foreign;
         let settings = SlotSettings {
             level,
             directory,
             hidden: self.hidden.clone(),
-            group,
+            group: group.map_or(Vec::new(), |group| group.directories().to_vec()),
             is_foreign,
             namespaces: self.mount.as_ref().and_then(|mount| mount.namespaces()),
         };
@@ -616,10 +604,6 @@ impl SlotPool {
         }
         Ok(events)
     }
-}
-
-fn c_path(path: &Path) -> io::Result<CString> {
-    c_string(path.as_os_str().as_bytes()).map_err(io::Error::other)
 }
 
 impl Drop for SlotPool {

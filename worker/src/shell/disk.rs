@@ -4,9 +4,10 @@ use node::disk::free_bytes;
 
 use super::Shell;
 use crate::ShellError;
+use wire::JobId;
+
 use crate::core::{DiskResource, DiskUsage, Event, SlotIndex};
 use crate::host::disk::{DiskMonitor, Gauge, RESOURCES, mebibytes};
-use crate::run::copies::SlotCopy;
 
 impl Shell {
     /// Measures the free bytes and inodes, and reports the disk usage to the core if there are too
@@ -22,7 +23,7 @@ impl Shell {
 
         // Shrink the cache before killing anything.
         if self.disk.is_low() {
-            self.discard_idle_copies(|_| true);
+            self.discard_idle_copies(None);
             for slot in self.runs.slots.iter_mut() {
                 slot.end_idle_process();
             }
@@ -124,12 +125,7 @@ impl Shell {
 
     /// Frees space for the copy of a slot's run. Returns false if the run has to wait for more.
     pub(super) fn make_space_for_copy(&mut self, index: SlotIndex) -> bool {
-        let slot = self.runs.slots.at(index);
-        let run = &slot.current.as_ref().expect("the slot has a run").run;
-        let missing = match slot.copy {
-            Some(_) => run.own_copy_size,
-            None => SlotCopy::of(run).size,
-        };
+        let missing = self.runs.slots.at(index).bytes_to_copy();
         if missing == 0 {
             return true;
         }
@@ -137,7 +133,7 @@ impl Shell {
         let promised = self.runs.slots.bytes_being_copied();
         let needed = missing.saturating_add(promised + self.disk.free_bytes_min());
         while free_bytes(self.directory.root()) < needed {
-            self.discard_idle_copies(|_| true);
+            self.discard_idle_copies(None);
             if self.sweeper.is_busy() {
                 return false;
             }
@@ -149,14 +145,10 @@ impl Shell {
         true
     }
 
-    /// Deletes the chosen copies, unless a run uses them.
-    pub(super) fn discard_idle_copies(&mut self, is_chosen: impl Fn(&SlotCopy) -> bool) {
+    /// Deletes the copies of a job, or else of all jobs, unless a run uses them.
+    pub(super) fn discard_idle_copies(&mut self, job: Option<JobId>) {
         for slot in self.runs.slots.iter_mut() {
-            if slot.current.is_none() && slot.copy.as_ref().is_some_and(&is_chosen) {
-                slot.forget_copy();
-                // The next run in the slot tries again.
-                let _ = slot.clean(&mut self.sweeper);
-            }
+            slot.discard_idle_copy(job, &mut self.sweeper);
         }
     }
 }

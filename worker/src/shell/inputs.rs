@@ -140,7 +140,8 @@ impl Shell {
                     });
 
                     // The program may swallow the error, and then wait for one file after another.
-                    if current.run.plan.workspace.is_some() && error.kind != Disturbance::Temporary
+                    if current.run.job.spec.project.workspace.is_some()
+                        && error.kind != Disturbance::Temporary
                     {
                         missed.push(Event::Abandoned { run });
                     }

@@ -1,5 +1,6 @@
 //! Collects and saves the outputs of runs, and passes the results of uploads to the core.
 
+use std::io;
 use std::sync::Arc;
 
 use sandbox::directory_state::has_entries;
@@ -10,8 +11,7 @@ use super::{Pending, Shell};
 use crate::ShellError;
 use crate::core::{Action, Disturbance, Event, SlotIndex, Take};
 use crate::output::collect::{
-    OUTBOX_MEMORY_MAX, PackError, collect_streams, pack_order, scope_of, stream_in_slot,
-    stream_lengths,
+    OUTBOX_MEMORY_MAX, collect_streams, pack_order, scope_of, stream_in_slot, stream_lengths,
 };
 use crate::output::merge;
 use crate::output::outbox::RunOutputs;
@@ -53,12 +53,8 @@ impl Shell {
             self.outputs.limits,
         );
         let may_send =
-            current.outputs.may_pack_in_slot && self.outputs.outbox_memory < OUTBOX_MEMORY_MAX;
-        let started = order.and_then(|order| {
-            let order = PackOrder { may_send, ..order };
-            self.runs.slots.pack(index, order).map_err(PackError::Slot)
-        });
-        if let Err(why) = started {
+            current.packing.may_be_in_slot && self.outputs.outbox_memory < OUTBOX_MEMORY_MAX;
+        if let Err(why) = self.runs.slots.pack(index, PackOrder { may_send, ..order }) {
             self.finish_collecting(index, Some(Err(why)));
         }
     }
@@ -108,7 +104,7 @@ impl Shell {
         }
     }
 
-    fn pack_save(&mut self, index: SlotIndex, save: u64, last: &LastSave) -> Result<(), PackError> {
+    fn pack_save(&mut self, index: SlotIndex, save: u64, last: &LastSave) -> io::Result<()> {
         let slot = self.runs.slots.at(index);
         last.write_stamps(&slot.path)?;
 
@@ -119,8 +115,8 @@ impl Shell {
             PackScope::Save,
             &self.directory,
             self.outputs.limits,
-        )?;
-        Ok(self.runs.slots.pack(index, order)?)
+        );
+        self.runs.slots.pack(index, order)
     }
 
     /// Makes the streams of a save end at the moment of its files.
@@ -137,7 +133,7 @@ impl Shell {
     pub(super) fn on_packed(&mut self, index: SlotIndex, number: u64, is_interrupted: bool) {
         let current = self.runs.slots.at(index).current.as_ref();
         if let Some(current) = current.filter(|current| current.run.id == number) {
-            let pack = Pack::in_outbox(&self.directory, number, current.outputs.user.as_ref());
+            let pack = Pack::in_outbox(&self.directory, number, current.packing.user.as_ref());
             if is_interrupted {
                 self.pending.push_back(Pending::Event(Event::Disturbed {
                     run: number,
@@ -171,11 +167,7 @@ impl Shell {
 
     /// Moves the outputs of the slot's run to the outbox, and frees the slot. `packed` is `None` if
     /// no packer was needed, and an error if none could be started.
-    pub(super) fn finish_collecting(
-        &mut self,
-        index: SlotIndex,
-        packed: Option<Result<Pack, PackError>>,
-    ) {
+    pub(super) fn finish_collecting(&mut self, index: SlotIndex, packed: Option<io::Result<Pack>>) {
         let read_size_max = if self.outputs.outbox_memory < OUTBOX_MEMORY_MAX {
             READ_SIZE_MAX
         } else {

@@ -4,8 +4,7 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use sandbox::outcome::SlotContents;
-use sandbox::overlay::remove_overlay;
-use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError};
+use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError, remove_overlay};
 use wire::resources::exact_size_text;
 use wire::stream::SessionCommand;
 use wire::{Duration, JobId, SignalTarget};
@@ -16,7 +15,6 @@ use crate::mount::fetcher::InputError;
 use crate::output::pack::Pack;
 use crate::plan::slot::SlotNeeds;
 use crate::run::container;
-use crate::run::copies::SlotCopy;
 use crate::run::current_run::CurrentRun;
 use crate::run::record::RunRecord;
 use crate::run::slots::CommandError;
@@ -201,13 +199,7 @@ impl Shell {
             );
         }
 
-        let slot = self.runs.slots.at(index);
-        let run = &slot.current.as_ref().expect("the slot has a run").run;
-        let has_other_inputs = slot.overlay_inputs.is_some_and(|it| it != run.inputs);
-        if has_other_inputs || slot.copy.as_ref().is_some_and(|copy| !copy.serves(run)) {
-            slot.forget_copy();
-        }
-
+        self.runs.slots.at(index).forget_other_inputs();
         match self.runs.slots.make_ready(index, needs, &mut self.sweeper) {
             Ok(true) => {}
             Ok(false) => {
@@ -235,8 +227,7 @@ impl Shell {
             return self.abandon(index, why.to_string());
         }
 
-        let has_copies = self.runs.slots.current(index).run.plan.copies_inputs();
-        if has_copies && !self.make_space_for_copy(index) {
+        if !self.make_space_for_copy(index) {
             let why = "the program was not started: not enough disk space for a copy of its inputs";
             return self.start_failed(index, StartTrouble::SlotNotReady, why.to_owned());
         }
@@ -245,27 +236,16 @@ impl Shell {
 
     /// Builds the command for the run of a prepared slot, and sends it to the slot process.
     fn send_start(&mut self, index: SlotIndex) {
-        let (start, outputs) = match self.runs.prepare_run(index) {
-            Ok(prepared) => prepared,
+        let start = match self.runs.prepare_run(index) {
+            Ok(start) => start,
             Err(why) => return self.abandon(index, format!("cannot run the program: {why}")),
         };
 
         let slot = self.runs.slots.at(index);
-        let current = slot.current.as_mut().expect("the slot has a run");
-        current.outputs = outputs;
-        current.contents = SlotContents::default();
         slot.is_reset = false;
-        if start.inputs.is_some() && start.copy.is_none() {
-            slot.overlay_inputs = Some(current.run.inputs);
-        }
-        if start.copy.is_some() {
-            let copy = SlotCopy::of(&current.run);
-            current.bytes_being_copied = match slot.copy {
-                Some(_) => current.run.own_copy_size,
-                None => copy.size,
-            };
-            slot.copy = Some(copy);
-        }
+        slot.note_inputs(&start.files.backend);
+        let current = slot.current.as_mut().expect("the slot has a run");
+        current.contents = SlotContents::default();
 
         if let Some((workspace, link)) = current
             .run
@@ -617,7 +597,7 @@ impl Shell {
         // The copy may be incomplete, and would no longer match its stamps.
         let state = self.runs.slots.at(slot);
         let is_resumed = state.current.as_ref().is_some_and(|it| it.run.is_resumed);
-        let was_copying = state.copy.is_some() || is_resumed;
+        let was_copying = state.has_copy() || is_resumed;
         state.forget_copy();
         self.runs.slots.current(slot).bytes_being_copied = 0;
 
@@ -691,7 +671,7 @@ impl Shell {
             remove_overlay(&overlay);
         }
         // An interrupted run may have left large files among the copies.
-        if slot.copy.is_some() && (current.is_ending || !slot.has_process()) {
+        if slot.has_copy() && (current.is_ending || !slot.has_process()) {
             slot.forget_copy();
         }
 

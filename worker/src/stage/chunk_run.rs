@@ -29,8 +29,8 @@ pub(crate) struct ChunkRun {
     pub(crate) staged: Arc<StagedJob>,
     /// True if the run starts in a checkpoint, which is at `Directory::checkpoint`.
     pub(crate) is_resumed: bool,
-    /// The inputs that only this chunk has, in the form of `CopyOrder::renewed`.
-    pub(crate) own_paths: Vec<Vec<u8>>,
+    /// The inputs that only this chunk has, each as its `copy_path`.
+    pub(crate) own_paths: Vec<PathBuf>,
     /// Replaces `StagedJob::environments` if the chunk has its own inputs.
     pub(crate) own_environments: Option<Vec<String>>,
     /// Size of a copy of the chunk's own inputs in bytes, if the run uses copies.
@@ -119,7 +119,7 @@ impl ChunkRun {
         self.staged.machine.as_ref().map(|view| &view.layout)
     }
 
-    /// See `StartProgram::layers`.
+    /// See `OverlayOrder::layers`.
     fn layers(&self, directory: &Directory) -> Vec<PathBuf> {
         let own = self.own_environments.as_ref();
         let names = own.unwrap_or(&self.staged.environments);

@@ -10,7 +10,8 @@ use super::input_file::{InputFile, input_path};
 use crate::core::JobDetails;
 use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE};
 use crate::mount::PublishedInput;
-use crate::plan::places::{moves_files, place_in_workspace};
+use crate::plan::files::copy::moves_files;
+use crate::plan::places::place_in_workspace;
 
 /// Inputs with their paths relative to `Chunk::job_files`.
 pub(super) struct InputLayout {

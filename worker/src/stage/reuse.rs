@@ -230,7 +230,7 @@ impl Reuse {
     /// Makes the mount record which paths a cached run accesses.
     pub(crate) fn trace(&self, run: CachedRun<'_>) -> Result<(), InputError> {
         let chunk = run.chunk;
-        let place = run.workspace.and_then(|it| it.place_in_mount(&chunk.plan));
+        let place = chunk.plan.mounted_workspace.clone();
 
         let Some((mount, place)) = self.mount.as_ref().zip(place) else {
             return Ok(());

@@ -10,6 +10,7 @@ use job::WriteOrder;
 use job::store::STORES_VARIABLE;
 use node::remove::remove_tree;
 use sandbox::SharedInputs;
+use wire::path::as_path;
 use wire::{EntryTime, JobId};
 
 use super::chunk_run::ChunkRun;
@@ -30,6 +31,7 @@ use super::source::results::JobResults;
 use super::source::secrets::Secrets;
 use super::source::urls::{Transfer, Urls, take_stores, urls_of};
 use super::source::workspace::Workspaces;
+use super::source::workspace::copy_mode::place_plain_inputs;
 use super::source::workspace::layers::Layers;
 use super::source::workspace::read_hints::ReadHints;
 use super::source::{table, volumes};
@@ -41,8 +43,7 @@ use crate::host::environment::WorkerVariables;
 use crate::host::user::UserRules;
 use crate::mount::Mount;
 use crate::mount::fetcher::InputError;
-use crate::plan::copy_paths::CopyPaths;
-use crate::plan::job::{JobPlan, WorkspaceMode};
+use crate::plan::job::JobPlan;
 
 /// The parts of the worker that staging uses.
 pub(crate) struct StagingContext {
@@ -230,14 +231,14 @@ impl Stager {
         staged.objects = self.urls.object_list(job)?;
 
         let Some(spec) = &job.spec.project.workspace else {
-            CopyPaths::new(&job.spec, None).place_plain_inputs(&mut files);
+            place_plain_inputs(&job.spec, &mut files);
             return Ok((InputLayout::new(job, files), staged));
         };
 
         let owner = self.user_rules.owner_of_inputs(job);
         let workspace = self.workspaces.stage(job, spec, plan, owner)?;
         workspace.place_all(plan, &mut files)?;
-        if plan.workspace == Some(WorkspaceMode::Copied) {
+        if plan.mounted_workspace.is_none() {
             files.splice(..0, workspace.shared_copy(&job.spec));
         }
 
@@ -287,7 +288,10 @@ impl Stager {
 
         if run.plan.has_chunk_inputs {
             let layout = self.chunk_layout(&run, files)?;
-            run.own_paths = layout.in_slot().map(|(path, _)| path.to_vec()).collect();
+            run.own_paths = layout
+                .in_slot()
+                .map(|(path, _)| as_path(path).to_owned())
+                .collect();
             run.own_copy_size = self.copy_size(&layout, &run.plan)?;
 
             let shown = self.show(&run.job, layout, &run.staged, &run.plan, run.inputs)?;
@@ -334,7 +338,7 @@ impl Stager {
     ) -> Result<InputLayout, InputError> {
         match &run.staged.workspace {
             Some(workspace) => workspace.add_row_inputs(run, &mut files)?,
-            None => CopyPaths::new(&run.job.spec, None).place_plain_inputs(&mut files),
+            None => place_plain_inputs(&run.job.spec, &mut files),
         }
 
         Ok(InputLayout::of_chunk(&run.job, files))
@@ -393,7 +397,7 @@ impl Stager {
 
         self.written.write(job, &layout, to)?;
         let mut shown = ShownInputs::default();
-        if plan.checks_inputs {
+        if plan.checks_inputs() {
             let written = self.directory.staged_files(id);
             shown.shared_inputs = Some(SharedInputs::record(&written.join("zg"))?);
         }

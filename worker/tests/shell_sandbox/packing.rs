@@ -5,8 +5,8 @@ use std::io::Cursor;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use sandbox::{
-    PackManifest, PackOrder, PackScope, PackedPlace, SLOT_DIRECTORIES, SlotReport, StartProgram,
-    WorkingDirectory, slot_directory_mode,
+    PackManifest, PackOrder, PackScope, PackedPlace, SLOT_DIRECTORIES, SlotReport,
+    slot_directory_mode,
 };
 use wire::SandboxLevel;
 
@@ -33,10 +33,7 @@ impl Sandboxed {
     }
 
     fn run_with_inputs(&mut self, script: &str) -> String {
-        let start = StartProgram {
-            inputs: Some(self.path("job")),
-            ..self.script(script)
-        };
+        let start = self.script_with_inputs(script);
         self.run(start)
     }
 
@@ -49,20 +46,10 @@ impl Sandboxed {
             pack: self.path(&format!("{number}.pack")),
             links: self.path(&format!("{number}.links")),
             scope: PackScope::Results,
-            directory: WorkingDirectory::Slot,
-            patterns: Vec::new(),
-            has_copies: false,
+            files: self.script_with_inputs("").files,
             size_max: u64::MAX,
             free_bytes_min: 0,
-            inputs: Some(self.path("job")),
-            project_dirs: Vec::new(),
-            machine_overlay: None,
-            shared_inputs: Vec::new(),
-            relocation: None,
-            workspace: None,
             may_send: true,
-            has_agent: false,
-            skips_workspace: false,
         };
         self.slot.pack(order).expect("short enough");
 

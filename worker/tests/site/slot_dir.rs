@@ -1,12 +1,15 @@
 //! A directory for running programs in a slot, and helpers to start them and receive their reports.
 
-use std::ffi::CString;
+use std::ffi::OsString;
 use std::fs;
-use std::os::unix::ffi::OsStrExt;
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use sandbox::{SlotEvent, SlotLink, SlotReport, SlotSettings, StartError, StartProgram};
+use sandbox::{
+    Limits, SlotEvent, SlotLink, SlotReport, SlotSettings, StandardStreams, StartError,
+    StartProgram,
+};
 use tempfile::{NamedTempFile, TempDir};
 use wire::SandboxLevel;
 use worker::core::{RunEnd, Usage};
@@ -15,8 +18,9 @@ use super::{TIMEOUT, wait_until};
 
 pub const EXECUTABLE: &str = env!("CARGO_BIN_EXE_zg-worker");
 
-pub fn string(bytes: impl AsRef<[u8]>) -> CString {
-    CString::new(bytes.as_ref()).expect("no NUL in it")
+/// Makes an argument or a path.
+pub fn string<T: From<OsString>>(bytes: impl AsRef<[u8]>) -> T {
+    OsString::from_vec(bytes.as_ref().to_vec()).into()
 }
 
 /// Copies a file in a child process. If this process wrote it, the child of another test could
@@ -50,20 +54,23 @@ impl SlotDir {
 
     pub fn program(&mut self, program: impl AsRef<[u8]>, arguments: &[&[u8]]) -> StartProgram {
         self.runs += 1;
-        let path = |name| string(self.path(name).as_os_str().as_bytes());
-        let program = string(program);
-        let mut argv = vec![program.clone()];
+        let mut argv = vec![string(&program)];
         argv.extend(arguments.iter().map(string));
         StartProgram {
             run: self.runs,
-            program,
+            program: string(program),
             arguments: argv,
             variables: vec![string("PATH=/usr/bin:/bin")],
-            directory: string(self.directory.path().as_os_str().as_bytes()),
-            stdin: string("/dev/null"),
-            stdout: path("stdout"),
-            stderr: path("stderr"),
-            output_size_max: u64::MAX,
+            directory: self.directory.path().to_owned(),
+            streams: StandardStreams {
+                stdout: self.path("stdout"),
+                stderr: self.path("stderr"),
+                ..StandardStreams::default()
+            },
+            limits: Limits {
+                output_size_max: u64::MAX,
+                ..Limits::default()
+            },
             ..StartProgram::default()
         }
     }

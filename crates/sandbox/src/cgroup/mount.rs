@@ -24,7 +24,7 @@ use rustix::mount::{MountFlags, mount, mount_bind, mount_remount};
 use super::hierarchy::{Hierarchies, MEMORY};
 use crate::linux::namespace;
 use crate::linux::path::{PRIVATE, READ_ONLY, descriptor_path};
-use crate::protocol::c_string::c_path;
+use crate::linux::syscall::c_string;
 use crate::protocol::paths::{CONTAINER_GROUPS, GROUPS};
 
 /// The files of the memory controller that differ between cgroup v1 and v2.
@@ -231,9 +231,7 @@ impl ShownUsage {
 
 impl GroupMounts {
     fn add(&mut self, source: &Path, point: &Path) -> io::Result<()> {
-        let source = c_path(source).map_err(io::Error::other)?;
-        let point = c_path(point).map_err(io::Error::other)?;
-        self.0.push((source, point));
+        self.0.push((c_string(source)?, c_string(point)?));
         Ok(())
     }
 

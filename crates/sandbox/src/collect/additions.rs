@@ -44,16 +44,18 @@ pub(crate) struct Additions {
     size: u64,
     /// True if there is a symlink, a special file, or a file that its owner may not read.
     has_odd_file: bool,
+    /// True if a directory was not scanned.
+    is_partial: bool,
 }
 
 /// The directories of a slot.
 pub(crate) struct SlotLayers {
     /// The directory that holds the changes to `/zg`.
     pub(crate) upper: OwnedFd,
-    /// The inputs that `/zg` began with.
+    /// The inputs beneath `upper`, if the run has an overlay.
     pub(crate) inputs: Option<OwnedFd>,
-    /// True if the inputs are copies in `upper`. The copier cleans those itself.
-    pub(crate) has_copies: bool,
+    /// See `Backend::own_directories`.
+    pub(crate) unscanned: &'static [&'static str],
 }
 
 /// The directories in which the last scan has found no addition.
@@ -89,7 +91,8 @@ impl Additions {
             places.iter().any(|place| path.starts_with(place))
         };
 
-        if !self.touched.is_empty() || self.added.iter().any(|(path, _)| is_output(path)) {
+        let has_output = self.added.iter().any(|(path, _)| is_output(path));
+        if has_output || self.is_partial || !self.touched.is_empty() {
             SlotContents::Outputs
         } else if self.added.is_empty() {
             SlotContents::Nothing
@@ -103,12 +106,13 @@ impl Additions {
         self.size <= SMALL_SIZE_MAX && !self.has_odd_file
     }
 
-    /// True if something was added below `directory`, but not below `except`.
+    /// True if something may have been added below `directory`, but not below `except`.
     pub(crate) fn has_below(&self, directory: &Path, except: Option<&Path>) -> bool {
         let mut paths = self.added.iter().map(|(path, _)| path);
-        paths.any(|path| {
-            path.starts_with(directory) && !except.is_some_and(|it| path.starts_with(it))
-        })
+        self.is_partial
+            || paths.any(|path| {
+                path.starts_with(directory) && !except.is_some_and(|it| path.starts_with(it))
+            })
     }
 
     /// Deletes the additions below `top`. If an overlay stays mounted, `top` must be its root, so
@@ -148,8 +152,13 @@ impl Scan<'_> {
         let is_slot_directory = SLOT_DIRECTORIES.iter().any(|name| path == Path::new(name));
         self.slot_directory_count += usize::from(is_slot_directory);
 
-        let is_copy = path == Path::new("work") || path == Path::new(WORKSPACE);
-        if is_copy && self.layers.has_copies {
+        if self
+            .layers
+            .unscanned
+            .iter()
+            .any(|name| path == Path::new(name))
+        {
+            self.additions.is_partial = true;
             return kind_of(found).is_dir().then_some(());
         }
 
@@ -162,12 +171,7 @@ impl Scan<'_> {
             return self.visit_slot_directory(path, found);
         }
 
-        let input = match self
-            .layers
-            .inputs
-            .as_ref()
-            .filter(|_| !self.layers.has_copies)
-        {
+        let input = match &self.layers.inputs {
             Some(inputs) => statat(inputs, path, AtFlags::SYMLINK_NOFOLLOW),
             None => Err(Errno::NOENT),
         };
@@ -386,7 +390,7 @@ mod tests {
             let layers = SlotLayers {
                 upper: open_path(&self.path("")).expect("it exists"),
                 inputs: open_path(&self.path("../inputs")).ok(),
-                has_copies: false,
+                unscanned: &[],
             };
             Additions::find(&layers, &mut self.clean)
         }

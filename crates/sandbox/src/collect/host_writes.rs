@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 
 use wire::path::as_path;
 
-use super::area::{Area, joined};
-use super::leftover::{PYTHON_CACHE, is_same_file};
+use super::PackFiles;
+use super::leftover::PYTHON_CACHE;
 use super::manifest::PackManifest;
 use super::select_outputs::is_deleted_input;
-use super::workspace::deleted_with_directory;
 use super::written::{existing, input_area, slot_area};
-use super::{PackFiles, check_time};
+use crate::area::{Area, check_time, is_same_file, joined};
+use crate::backend::Changes;
 use crate::protocol::pack::PackOrder;
 use crate::protocol::paths::MACHINE;
 
@@ -25,16 +25,20 @@ enum Change {
     Deleted(PathBuf),
 }
 
-pub(super) fn refuse_changes(order: &PackOrder, files: &PackFiles, manifest: &mut PackManifest) {
-    let Some(workspace) = &order.workspace else {
+pub(super) fn refuse_changes(
+    order: &PackOrder,
+    files: &PackFiles<'_>,
+    manifest: &mut PackManifest,
+) {
+    let Some(workspace) = &order.files.outputs.workspace else {
         return;
     };
-    let homes = Vec::from_iter(workspace.homes.iter().map(|it| as_path(it.to_bytes())));
 
     let place = Path::new(MACHINE);
     let found = slot_area(order, files, place, true).and_then(|mut changes| {
         changes.origin = Some("/".into());
-        first_change(&changes, input_area(files, place).as_ref(), &homes)
+        let inputs = input_area(files, place);
+        first_change(&*files.changes, &changes, inputs.as_ref(), &workspace.homes)
     });
 
     match existing(found, "what the chunk wrote on the worker", manifest).flatten() {
@@ -55,9 +59,10 @@ pub(super) fn refuse_changes(order: &PackOrder, files: &PackFiles, manifest: &mu
 /// `inputs` has the worker's directories as the run found them. It is `None` after a restart of the
 /// worker.
 fn first_change(
+    backend: &dyn Changes,
     changes: &Area,
     inputs: Option<&Area>,
-    homes: &[&Path],
+    homes: &[PathBuf],
 ) -> io::Result<Option<Change>> {
     // A deletion is the best example, and a file is better than the new directory that contains it.
     let mut written = None;
@@ -86,12 +91,10 @@ fn first_change(
                 continue;
             }
 
-            if let Some((inputs, seen)) = inputs.zip(changes.seen(&name)) {
+            if let Some(inputs) = inputs {
                 if !inputs.metadata(&name).as_ref().is_ok_and(Metadata::is_dir) {
                     new_directory.get_or_insert(path);
-                } else if let Some(path) =
-                    deleted_with_directory(changes, inputs, &name, &seen).pop()
-                {
+                } else if let Some(path) = backend.deleted_in(changes, inputs, &name).pop() {
                     return Ok(Some(Change::Deleted(path)));
                 }
             }
@@ -103,10 +106,12 @@ fn first_change(
 
 /// True for Python's bytecode, and for a dot file or dot directory in a home. Many programs write
 /// their caches and settings there unasked.
-fn is_discarded(path: &Path, homes: &[&Path]) -> bool {
+fn is_discarded(path: &Path, homes: &[PathBuf]) -> bool {
     let is_dotted = path
         .file_name()
         .is_some_and(|it| it.as_bytes().starts_with(b"."));
-    let is_in_home = path.parent().is_some_and(|it| homes.contains(&it));
+    let is_in_home = path
+        .parent()
+        .is_some_and(|parent| homes.iter().any(|home| home == parent));
     path.ends_with(PYTHON_CACHE) || is_dotted && is_in_home
 }

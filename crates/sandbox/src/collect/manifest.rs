@@ -11,7 +11,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use wire::result::{OutputEntry, OutputIndex};
 use wire::{DecodeError, EntryKind, Hash, Reader, Record, Writer, bytes_text};
 
-use crate::copy_mode::stamp::Stamps;
+use crate::stamps::Stamps;
 
 /// Maximum number of files, directories and symlinks in the outputs of a chunk.
 pub(super) const OUTPUTS_MAX: usize = 65_536;

@@ -24,7 +24,7 @@ use wire::result::OutputEntry;
 use wire::workspace::SHADOWED_FILES;
 use wire::{EntryKind, FileId, Hash, bytes_text};
 
-use super::area::{Area, allow, joined};
+use super::PackFiles;
 use super::deletion_marks::add_deleted;
 use super::host_writes::refuse_changes;
 use super::leftover::{Leftovers, PYTHON_CACHE};
@@ -34,11 +34,12 @@ use super::manifest::{
 use super::select_outputs::{Finder, FoundOutput};
 use super::workspace::note_hidden;
 use super::written::{WrittenAreas, existing, note_image_directory, slot_area};
-use super::{PackFiles, check_time};
-use crate::copy_mode::stamp::{Stamps, has_no_writer};
+use crate::area::{Area, allow, check_time, joined, path};
+use crate::backend::Changes;
 use crate::linux::path::descriptor_path;
-use crate::protocol::pack::{PackOrder, PackScope, SharedInputs};
-use crate::protocol::paths::{SLOT_DIRECTORIES, WORKSPACE};
+use crate::protocol::outputs::SharedInputs;
+use crate::protocol::pack::{PackOrder, PackScope};
+use crate::stamps::{Stamps, has_no_writer};
 
 /// Holes are skipped only if they total at least `HOLES_SIZE_MIN` bytes. At most `HOLES_MAX` of
 /// them are skipped, and the others are stored as zeros.
@@ -88,10 +89,15 @@ impl PackTarget<'_> {
 }
 
 /// Writes the pack with its manifest.
-pub(super) fn pack(order: &PackOrder, files: &PackFiles, pack: PackTarget<'_>) -> io::Result<()> {
+pub(super) fn pack(
+    order: &PackOrder,
+    files: &PackFiles<'_>,
+    pack: PackTarget<'_>,
+) -> io::Result<()> {
     let mut manifest = PackManifest::default();
     let mut writer = PackWriter {
         pack,
+        changes: &*files.changes,
         links: files.links.as_ref(),
         link_count: 0,
         order,
@@ -120,7 +126,13 @@ pub(super) fn pack(order: &PackOrder, files: &PackFiles, pack: PackTarget<'_>) -
         );
         let written = WrittenAreas::open(order, files, &mut manifest);
 
-        let finder = find(order, out.as_ref(), &written, &mut manifest);
+        let finder = find(
+            order,
+            &*files.changes,
+            out.as_ref(),
+            &written,
+            &mut manifest,
+        );
         let deleted = [finder.deleted, written.deleted.clone()].concat();
         let shadowed = finder.shadowed;
         writer.copy_outputs(finder.found.into_values().collect(), b"", &mut manifest);
@@ -139,7 +151,14 @@ pub(super) fn pack(order: &PackOrder, files: &PackFiles, pack: PackTarget<'_>) -
         refuse_changes(order, files, &mut manifest);
     }
 
-    if !is_live && !order.shared_inputs.iter().all(SharedInputs::are_unchanged) {
+    if !is_live
+        && !order
+            .files
+            .outputs
+            .shared_inputs
+            .iter()
+            .all(SharedInputs::are_unchanged)
+    {
         manifest.fail(
             "a program of this job has changed $ZG_INPUT_DIR, which its chunks share on a worker \
              without a sandbox. Change only the files in the working directory"
@@ -147,12 +166,8 @@ pub(super) fn pack(order: &PackOrder, files: &PackFiles, pack: PackTarget<'_>) -
         );
     }
 
-    if !is_live && order.relocation.is_some() {
-        refuse_files_beside(
-            &slot_area(order, files, Path::new(""), false)?,
-            order,
-            &mut manifest,
-        )?;
+    if !is_live {
+        refuse_files_beside(order, files, &mut manifest)?;
     }
 
     manifest.is_checkpoint =
@@ -176,28 +191,25 @@ pub(super) fn pack(order: &PackOrder, files: &PackFiles, pack: PackTarget<'_>) -
 }
 
 /// Removes the stamps that a later change might not alter.
-fn reliable(mut stamps: Stamps, files: &PackFiles) -> io::Result<Stamps> {
+fn reliable(mut stamps: Stamps, files: &PackFiles<'_>) -> io::Result<Stamps> {
     let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     let probe = openat(&files.slot, c".", flags, Mode::RUSR | Mode::WUSR)?;
     stamps.check_with(&probe.into())?;
     Ok(stamps)
 }
 
-/// Fails a run in copy mode that has written to `..`, which is its slot. Those files would be lost.
+/// Fails a run that has written to `..`, if that is its slot. Those files would be lost.
 fn refuse_files_beside(
-    slot: &Area,
     order: &PackOrder,
+    files: &PackFiles<'_>,
     manifest: &mut PackManifest,
 ) -> io::Result<()> {
-    for name in slot.names(b"")? {
-        let name = name?;
-        let mut known = SLOT_DIRECTORIES.iter().chain(&["error", WORKSPACE]);
-        let is_of_agent = order.has_agent && name == job::gang::AGENT_DIRECTORY.as_bytes();
-        if !is_of_agent && !known.any(|known| known.as_bytes() == name) {
+    for name in files.changes.misplaced(&files.slot)? {
+        if !order.files.outputs.has_agent || name != job::gang::AGENT_DIRECTORY {
             manifest.fail(format!(
                 "it has created ../{}, which is outside the project directory. Write results \
                  inside that directory",
-                String::from_utf8_lossy(&name)
+                name.display()
             ));
         }
     }
@@ -207,19 +219,21 @@ fn refuse_files_beside(
 /// Finds the outputs, and the files in the working directory whose names collide with them.
 fn find<'a, 'm>(
     order: &'a PackOrder,
+    changes: &'a dyn Changes,
     out: Option<&'a Area>,
     written: &'a WrittenAreas,
     manifest: &'m mut PackManifest,
 ) -> Finder<'a, 'm> {
     let is_checkpoint = order.scope.is_checkpoint();
-    let keeps_caches = order
-        .patterns
+    let patterns = &order.files.outputs.patterns;
+    let keeps_caches = patterns
         .iter()
-        .any(|pattern| pattern.to_string_lossy().contains(PYTHON_CACHE));
+        .any(|pattern| String::from_utf8_lossy(pattern).contains(PYTHON_CACHE));
     let leftovers = Leftovers {
         areas: written.work.iter().chain(&written.outer).collect(),
         keeps_caches,
         order,
+        changes,
     };
     let mut finder = Finder {
         found: BTreeMap::new(),
@@ -240,19 +254,18 @@ fn find<'a, 'm>(
 
     let work = written.work.as_ref().map(|work| &work.changes);
     let mut is_success = order.scope == PackScope::Results;
-    for pattern in order.patterns.iter().filter(|_| !is_checkpoint) {
-        let is_matched = work.is_some_and(|work| finder.add_matches(work, pattern.as_bytes()));
+    for pattern in patterns.iter().filter(|_| !is_checkpoint) {
+        let is_matched = work.is_some_and(|work| finder.add_matches(work, pattern));
         if !is_matched && order.scope == PackScope::Results {
-            finder.manifest.fail(format!(
-                "no output matches '{}'",
-                bytes_text(pattern.as_bytes())
-            ));
+            finder
+                .manifest
+                .fail(format!("no output matches '{}'", bytes_text(pattern)));
             is_success = false;
         }
     }
 
     // If the program failed, or a pattern was mistyped, the other files may be wanted too.
-    if order.patterns.is_empty() || !is_success {
+    if patterns.is_empty() || !is_success {
         let outer = written.outer.iter().map(|outer| &outer.changes);
         for area in work
             .filter(|work| work.is_disposable || is_checkpoint)
@@ -270,7 +283,7 @@ fn find<'a, 'm>(
     }
 
     let is_declared =
-        |area: &Area| out.is_some_and(|out| std::ptr::eq(out, area)) || !order.patterns.is_empty();
+        |area: &Area| out.is_some_and(|out| std::ptr::eq(out, area)) || !patterns.is_empty();
     let is_required =
         |area: &Area| order.scope == PackScope::Results && area.is_disposable && is_declared(area);
     finder.settle_symlinks(
@@ -282,6 +295,7 @@ fn find<'a, 'm>(
 
 struct PackWriter<'a, 'p> {
     pack: PackTarget<'p>,
+    changes: &'a dyn Changes,
     /// See `PackOrder::links`.
     links: Option<&'a OwnedFd>,
     link_count: u64,
@@ -390,10 +404,10 @@ impl PackWriter<'_, '_> {
         }
 
         if let Some(saved) = &self.saved {
-            let is_unchanged = saved.vouch_for(name, &metadata);
+            let is_unchanged = saved.vouch_for(path(name), &metadata);
             if has_no_writer(&file) {
                 self.list(ENTRY_SIZE + name.len())?;
-                self.stamps.insert(name, &metadata);
+                self.stamps.insert(path(name), &metadata);
             }
             if is_unchanged {
                 self.uncopied_length += length;
@@ -411,10 +425,7 @@ impl PackWriter<'_, '_> {
             return Ok(copied);
         };
 
-        // The copies of inputs stay in the slot, where the next run could change the file.
-        if self.order.has_copies {
-            area.remove_file(&entry.name)?;
-        }
+        self.changes.release(area, &entry.name)?;
         entry.hash = read(&mut self.buffer, &file, entry.length, &entry.holes, |_| {
             Ok(())
         })?;

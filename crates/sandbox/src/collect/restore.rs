@@ -20,12 +20,14 @@ use wire::path::as_path;
 use wire::result::OutputEntry;
 use wire::workspace::{DELETED_RESULTS, OUTSIDE_RESULTS, SHADOWED_FILES};
 
-use super::area::{allow, open_directory};
 use super::manifest::{PackManifest, PackedFile, PackedPlace, shown};
+use crate::area::{allow, open_directory};
+use crate::backend::{self, Preparation};
 use crate::linux::path::{descriptor_path, open_path};
-use crate::protocol::pack::{OuterArea, WorkspaceAreas};
+use crate::protocol::StartError;
+use crate::protocol::outputs::WorkspaceAreas;
 use crate::protocol::paths::SLOT;
-use crate::protocol::start::{RestoreOrder, StartProgram};
+use crate::protocol::start::StartProgram;
 use crate::rootfs::Sandbox;
 
 /// A checkpoint that is about to be restored.
@@ -36,34 +38,42 @@ pub(crate) struct Restore<'a> {
     workspace: Option<&'a WorkspaceAreas>,
 }
 
+impl Preparation for Restore<'_> {
+    fn descriptors(&self) -> Vec<RawFd> {
+        vec![self.pack.as_raw_fd(), self.slot.as_raw_fd()]
+    }
+
+    fn run(&self) -> Result<(), StartError> {
+        self.restore().map_err(|error| StartError {
+            message: error.to_string(),
+            ..StartError::of_slot(&error.source)
+        })
+    }
+}
+
 impl<'a> Restore<'a> {
-    /// Opens the pack, and mounts the run's overlay if it has one.
+    /// Opens the pack in `checkpoint`, and mounts the run's overlay if it has one.
     pub(crate) fn open(
         sandbox: &mut Sandbox,
-        start: &StartProgram,
-        order: &'a RestoreOrder,
+        start: &'a StartProgram,
+        checkpoint: &Path,
     ) -> io::Result<Self> {
-        let has_overlay = start.inputs.is_some() && start.copy.is_none();
-        let slot = if has_overlay {
-            sandbox.prepare(start)?;
-            let on_machine = start.machine_overlay.as_ref();
-            on_machine.map_or(SLOT.into(), |path| as_path(path.to_bytes()).to_owned())
-        } else {
-            sandbox.slot_path("zg")
+        let slot = match backend::of(&start.files).layering() {
+            Some(layering) => {
+                backend::mount_all(sandbox, start)?;
+                open_path(layering.at)?
+            }
+            None => open_path(&sandbox.slot_path("zg"))?,
         };
 
         Ok(Self {
-            pack: File::open(as_path(sandbox.host_path(&order.pack).to_bytes()))?,
-            slot: open_path(&slot)?,
-            workspace: order.workspace.as_ref(),
+            pack: File::open(sandbox.host_path(&checkpoint.join("pack")))?,
+            slot,
+            workspace: start.files.outputs.workspace.as_ref(),
         })
     }
 
-    pub(crate) fn descriptors(&self) -> [RawFd; 2] {
-        [self.pack.as_raw_fd(), self.slot.as_raw_fd()]
-    }
-
-    pub(crate) fn run(&self) -> Result<(), RestoreError> {
+    fn restore(&self) -> Result<(), RestoreError> {
         let top = Path::new("");
         let root = Path::new(&descriptor_path(&self.slot)).join(".");
         let root = DirectoryHandle::open(&root).map_err(at(top))?;
@@ -110,7 +120,8 @@ impl<'a> Restore<'a> {
             return self.place_of_origin(&Path::new("/").join(path));
         }
         let work = self.workspace.and_then(|workspace| workspace.work.as_ref());
-        work.map_or(Path::new("work"), OuterArea::place).join(name)
+        work.map_or(Path::new("work"), |work| &work.place)
+            .join(name)
     }
 
     /// The place of an absolute path of the workspace, relative to `/zg`.
@@ -119,7 +130,7 @@ impl<'a> Restore<'a> {
             .workspace
             .iter()
             .flat_map(|it| it.work.iter().chain(&it.outer));
-        let areas = areas.map(|area| (area.origin(), area.place()));
+        let areas = areas.map(|area| (&*area.origin, &*area.place));
 
         let mut deepest = (0, path.to_owned());
         for (origin, place) in areas.chain([(Path::new(WORK_DIRECTORY), Path::new("work"))]) {
@@ -202,9 +213,9 @@ fn set_attributes(file: &File, entry: &OutputEntry) -> io::Result<()> {
 /// A file that could not be restored.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot restore '{place}' from the checkpoint: {source}")]
-pub(crate) struct RestoreError {
+struct RestoreError {
     place: String,
-    pub(crate) source: io::Error,
+    source: io::Error,
 }
 
 fn at(place: &Path) -> impl Fn(io::Error) -> RestoreError {

@@ -18,11 +18,10 @@ use wire::limit::PATH_SIZE_MAX;
 use wire::result::OutputEntry;
 use wire::{EntryKind, bytes_text};
 
-use super::area::{Area, joined, parent_of, path};
-use super::check_time;
 use super::leftover::Leftovers;
 use super::manifest::{OUTPUTS_MAX, PackManifest, components, shown};
-use super::workspace::{deleted_with_directory, note_dropped};
+use super::workspace::note_dropped;
+use crate::area::{Area, check_time, joined, parent_of, path};
 
 /// Maximum nesting of directories in the outputs.
 const DEPTH_MAX: usize = 256;
@@ -199,10 +198,8 @@ impl<'a> Finder<'a, '_> {
     fn find_deleted_in(&mut self, area: &Area, name: &[u8]) {
         let work = self.leftovers.work_area(area);
         let inputs = work.and_then(|work| work.inputs.as_ref());
-
-        let has_overlay = area.origin.is_some() && !self.leftovers.order.has_copies;
-        if let Some((inputs, seen)) = inputs.zip(area.seen(name)).filter(|_| has_overlay) {
-            let deleted = deleted_with_directory(area, inputs, name, &seen);
+        if let Some(inputs) = inputs {
+            let deleted = self.leftovers.changes.deleted_in(area, inputs, name);
             self.deleted.extend(deleted);
         }
     }
@@ -494,8 +491,8 @@ fn relative(from: &[u8], to: &[u8]) -> Vec<u8> {
 mod tests {
     use std::fs::{self, File};
 
-    use super::super::area::SymlinkScope;
     use super::*;
+    use crate::area::SymlinkScope;
 
     #[test]
     fn patterns_find_files_in_order_and_stay_inside() {

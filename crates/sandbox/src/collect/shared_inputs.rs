@@ -10,10 +10,8 @@ use std::path::Path;
 use std::{fs, io};
 
 use content::Hasher;
-use wire::path::as_path;
 
-use crate::protocol::c_string::c_path;
-use crate::protocol::pack::SharedInputs;
+use crate::protocol::outputs::SharedInputs;
 
 impl SharedInputs {
     /// Records the present state of a directory.
@@ -21,13 +19,13 @@ impl SharedInputs {
         let mut hasher = Hasher::default();
         add_directory(&mut hasher, directory)?;
         Ok(Self {
-            directory: c_path(directory).map_err(io::Error::other)?,
+            directory: directory.to_owned(),
             hash: hasher.finish(),
         })
     }
 
     pub(crate) fn are_unchanged(&self) -> bool {
-        Self::record(as_path(self.directory.as_bytes())).is_ok_and(|now| now == *self)
+        Self::record(&self.directory).is_ok_and(|now| now == *self)
     }
 }
 

@@ -2,58 +2,34 @@
 //! the written files that are discarded, and the files that it deleted.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use content::workspace::is_part_of_venv;
 use wire::limit::MIB;
-use wire::path::as_path;
 use wire::workspace::OUTSIDE_RESULTS;
 
-use super::area::{Area, joined, parent_of};
-use super::check_time;
 use super::manifest::{OUTPUTS_MAX, PackManifest};
-use crate::protocol::pack::{OuterArea, WorkspaceAreas};
+use crate::area::{Area, check_time, joined, parent_of};
+use crate::protocol::outputs::{OuterArea, WorkspaceAreas};
 
 /// A directory gets a note if more than this many bytes in it are discarded.
 const DROPPED_SIZE_MIN: u64 = 64 * MIB as u64;
 
 impl OuterArea {
-    pub(crate) fn place(&self) -> &Path {
-        as_path(self.place.to_bytes())
-    }
-
-    pub(super) fn origin(&self) -> &Path {
-        as_path(self.origin.to_bytes())
-    }
-
     /// The name of this directory among the results.
     pub(super) fn prefix(&self) -> Vec<u8> {
-        let origin = self.origin.to_bytes();
+        let origin = self.origin.as_os_str().as_encoded_bytes();
         [OUTSIDE_RESULTS, origin.strip_suffix(b"/").unwrap_or(origin)].concat()
     }
 }
 
 impl WorkspaceAreas {
-    pub(super) fn directory(&self) -> Option<&Path> {
-        self.work.as_ref().map(OuterArea::origin)
-    }
-
-    fn dropped(&self) -> impl Iterator<Item = &Path> {
-        self.dropped.iter().map(|path| as_path(path.to_bytes()))
-    }
-
-    fn hidden(&self) -> impl Iterator<Item = &Path> {
-        self.hidden.iter().map(|path| as_path(path.to_bytes()))
-    }
-
     /// Returns the hidden path that contains `path`. A hidden ancestor of the working directory
     /// does not count.
     pub(super) fn hidden_path(&self, path: &Path) -> Option<&Path> {
         let is_above_work = |hidden| self.directory().is_some_and(|it| it.starts_with(hidden));
-        self.hidden()
-            .find(|hidden| path.starts_with(hidden) && !is_above_work(*hidden))
+        let mut hidden = self.hidden.iter().map(PathBuf::as_path);
+        hidden.find(|hidden| path.starts_with(hidden) && !is_above_work(*hidden))
     }
 
     /// True if this entry is discarded entirely, because it is a cache or part of an existing
@@ -69,13 +45,14 @@ impl WorkspaceAreas {
         let is_of_venv = path.file_name().is_some_and(is_part_of_venv)
             && path.parent() != self.directory()
             && has(parent_of(name), b"pyvenv.cfg");
-        self.dropped().any(|dropped| dropped == path) || is_of_venv || has(name, b"conda-meta")
+        self.dropped.iter().any(|dropped| dropped == path) || is_of_venv || has(name, b"conda-meta")
     }
 
     /// True for a directory that may exist only as an ancestor of a discarded path, or of the
     /// working directory.
     pub(super) fn leads_to_place(&self, path: &Path) -> bool {
-        let mut places = self.dropped().chain(self.hidden()).chain(self.directory());
+        let work = self.work.iter().map(|work| &work.origin);
+        let mut places = self.dropped.iter().chain(&self.hidden).chain(work);
         places.any(|place| place.starts_with(path))
     }
 }
@@ -124,28 +101,6 @@ pub(super) fn note_dropped(area: &Area, name: &[u8], manifest: &mut PackManifest
     }
 }
 
-/// Returns the inputs that disappeared because their directory was deleted and recreated. An
-/// overlay records this in an attribute that only root can read, but it can also be detected from
-/// the link count, which is 1 for a merged directory. `seen` is the directory as the program saw
-/// it.
-pub(super) fn deleted_with_directory(
-    area: &Area,
-    inputs: &Area,
-    name: &[u8],
-    seen: &Path,
-) -> Vec<PathBuf> {
-    if !fs::symlink_metadata(seen).is_ok_and(|merged| merged.nlink() > 1) {
-        return Vec::new();
-    }
-
-    let names = inputs.names(name).into_iter().flatten().flatten();
-    names
-        .map(|child| joined(name, &child))
-        .filter(|child| area.metadata(child).is_err())
-        .filter_map(|child| area.origin_of(&child))
-        .collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -154,14 +109,14 @@ mod tests {
     fn everything_below_a_hidden_path_is_hidden_except_the_working_directory() {
         let areas = WorkspaceAreas {
             work: Some(OuterArea {
-                place: c"view/h/.aws/p".into(),
-                origin: c"/h/.aws/p".into(),
+                place: "view/h/.aws/p".into(),
+                origin: "/h/.aws/p".into(),
             }),
             outer: Vec::new(),
             dropped: Vec::new(),
             roots: Vec::new(),
             homes: Vec::new(),
-            hidden: vec![c"/h/.ssh".into(), c"/h/.aws".into()],
+            hidden: vec!["/h/.ssh".into(), "/h/.aws".into()],
         };
 
         let ssh = Some(Path::new("/h/.ssh"));

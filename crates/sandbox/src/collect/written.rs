@@ -1,7 +1,6 @@
 //! Opens the directories that a run has written to: its working directory and the rest of its
 //! workspace.
 
-use std::ffi::CString;
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -9,14 +8,12 @@ use std::path::{Path, PathBuf};
 use wire::job::WORK_DIRECTORY;
 
 use super::PackFiles;
-use super::area::{Area, SymlinkScope, open_directory, open_directory_of_machine, path};
-use super::leftover::WorkArea;
 use super::manifest::PackManifest;
-use super::unchanged::unlist_unchanged;
-use crate::copy_mode::stamp::Stamps;
+use crate::area::{Area, SymlinkScope, WorkArea, open_directory, open_directory_of_machine};
 use crate::linux::path::descriptor_path;
-use crate::protocol::pack::{OuterArea, PackOrder, PackScope, WorkingDirectory};
-use crate::protocol::paths::{SLOT, WORKSPACE};
+use crate::protocol::outputs::{OuterArea, Outputs, WorkingDirectory};
+use crate::protocol::pack::{PackOrder, PackScope};
+use crate::protocol::paths::{INPUT_DIRECTORY, SLOT};
 
 #[derive(Default)]
 pub(super) struct WrittenAreas {
@@ -28,18 +25,21 @@ pub(super) struct WrittenAreas {
 }
 
 impl WrittenAreas {
-    pub(super) fn open(order: &PackOrder, files: &PackFiles, manifest: &mut PackManifest) -> Self {
+    pub(super) fn open(
+        order: &PackOrder,
+        files: &PackFiles<'_>,
+        manifest: &mut PackManifest,
+    ) -> Self {
         let mut written = Self::default();
-        if order.skips_workspace {
+        if order.files.outputs.skips_workspace {
             return written;
         }
 
-        let stamps = files.stamps.as_ref().map(Stamps::read);
-        let workspace = order.workspace.as_ref();
+        let workspace = order.files.outputs.workspace.as_ref();
 
         let work = if order.takes_work() {
             let part = workspace.and_then(|workspace| workspace.work.as_ref());
-            let area = written.open_in_slot(order, files, part, Vec::new(), stamps.as_ref());
+            let area = written.open_in_slot(order, files, part, Vec::new());
             area.map(Some)
         } else {
             let inputs = None;
@@ -48,8 +48,7 @@ impl WrittenAreas {
         written.work = existing(work, "the working directory", manifest).flatten();
 
         for part in workspace.iter().flat_map(|workspace| &workspace.outer) {
-            let area =
-                written.open_in_slot(order, files, Some(part), part.prefix(), stamps.as_ref());
+            let area = written.open_in_slot(order, files, Some(part), part.prefix());
             written.outer.extend(existing(area, "the view", manifest));
         }
         written
@@ -59,12 +58,11 @@ impl WrittenAreas {
     fn open_in_slot(
         &mut self,
         order: &PackOrder,
-        files: &PackFiles,
+        files: &PackFiles<'_>,
         part: Option<&OuterArea>,
         prefix: Vec<u8>,
-        stamps: Option<&Stamps>,
     ) -> io::Result<WorkArea> {
-        let place = part.map_or(Path::new("work"), OuterArea::place);
+        let place = part.map_or(Path::new("work"), |part| &part.place);
         let mut area = WorkArea {
             changes: slot_area(order, files, place, order.scope != PackScope::Save)?,
             inputs: input_area(files, place),
@@ -74,20 +72,19 @@ impl WrittenAreas {
         let in_slot = order
             .scope
             .is_checkpoint()
-            .then_some(path(WORK_DIRECTORY.as_bytes()));
-        area.changes.origin = part.map(OuterArea::origin).or(in_slot).map(Path::to_owned);
+            .then_some(Path::new(WORK_DIRECTORY));
+        area.changes.origin = part
+            .map(|part| &*part.origin)
+            .or(in_slot)
+            .map(Path::to_owned);
         if let Some(inputs) = &mut area.inputs {
             inputs.prefix.clone_from(&prefix);
         }
         area.changes.prefix = prefix;
 
-        if let Some(stamps) = stamps {
-            // The stamps of the workspace have absolute paths.
-            let inner = match place.strip_prefix(WORKSPACE) {
-                Ok(inner) => Path::new("/").join(inner),
-                Err(_) => place.iter().skip(1).collect(),
-            };
-            let deleted = unlist_unchanged(&mut area, &inner, stamps, order);
+        if order.takes_work() {
+            let directory = order.files.outputs.origin();
+            let deleted = files.changes.select(&mut area, place, directory);
             self.deleted.extend(deleted);
         }
         Ok(area)
@@ -116,23 +113,20 @@ pub(super) fn existing<T>(
 /// The directory at this path in `/zg`.
 pub(super) fn slot_area(
     order: &PackOrder,
-    files: &PackFiles,
+    files: &PackFiles<'_>,
     place: &Path,
     is_disposable: bool,
 ) -> io::Result<Area> {
+    let outputs = &order.files.outputs;
     let symlinks = if files.is_in_sandbox {
+        let roots = outputs.workspace.iter().flat_map(|areas| &areas.roots);
         SymlinkScope::Sandbox {
-            area: seen_path(order, place),
-            project_dirs: paths(&order.project_dirs),
-            roots: paths(
-                order
-                    .workspace
-                    .as_ref()
-                    .map_or(&[], |workspace| &workspace.roots),
-            ),
+            area: seen_path(outputs, place),
+            project_dirs: outputs.project_dirs.clone(),
+            roots: roots.cloned().collect(),
         }
     } else {
-        let base = files.machine_overlay.as_ref().unwrap_or(&files.slot);
+        let base = files.changes.merged().unwrap_or(&files.slot);
         SymlinkScope::Beneath {
             base: base.try_clone()?,
             area: place.into(),
@@ -140,9 +134,9 @@ pub(super) fn slot_area(
         }
     };
 
-    let merged = match &files.machine_overlay {
+    let merged = match files.changes.merged() {
         Some(overlay) => Some(Path::new(&descriptor_path(overlay)).join(place)),
-        None => files.is_in_sandbox.then(|| seen_path(order, place)),
+        None => files.is_in_sandbox.then(|| seen_path(outputs, place)),
     };
 
     let directory = open_directory(&files.slot, place)?;
@@ -152,29 +146,25 @@ pub(super) fn slot_area(
 }
 
 /// The path against which a sandboxed program resolved the relative symlinks in a directory.
-fn seen_path(order: &PackOrder, place: &Path) -> PathBuf {
-    let work = order
+fn seen_path(outputs: &Outputs, place: &Path) -> PathBuf {
+    let work = outputs
         .workspace
         .as_ref()
-        .and_then(|workspace| workspace.work.as_ref());
+        .and_then(|areas| areas.work.as_ref());
     let has_own_path = |work: &OuterArea| {
-        let mut project_dirs = order.project_dirs.iter();
-        project_dirs.any(|project_dir| work.origin().starts_with(path(project_dir.as_bytes())))
+        let mut project_dirs = outputs.project_dirs.iter();
+        project_dirs.any(|project_dir| work.origin.starts_with(project_dir))
     };
-    match work.filter(|work| work.place() == place && has_own_path(work)) {
-        Some(work) => work.origin().to_owned(),
+    match work.filter(|work| work.place == place && has_own_path(work)) {
+        Some(work) => work.origin.clone(),
         None => Path::new(SLOT).join(place),
     }
 }
 
-fn paths(texts: &[CString]) -> Vec<PathBuf> {
-    texts.iter().map(|it| path(it.as_bytes()).into()).collect()
-}
-
 /// The inputs that a directory of `/zg` began with.
-pub(super) fn input_area(files: &PackFiles, place: &Path) -> Option<Area> {
+pub(super) fn input_area(files: &PackFiles<'_>, place: &Path) -> Option<Area> {
     let directory = open_directory(files.inputs.as_ref()?, place).ok()?;
-    let symlinks = beneath(&directory, Path::new("/zg/in")).ok()?;
+    let symlinks = beneath(&directory, Path::new(INPUT_DIRECTORY)).ok()?;
     Some(Area::new(directory, false, symlinks))
 }
 
@@ -189,13 +179,12 @@ fn beneath(directory: &OwnedFd, seen: &Path) -> io::Result<SymlinkScope> {
 /// Adds a note if the run may have written to a working directory in its image.
 pub(super) fn note_image_directory(
     order: &PackOrder,
-    files: &PackFiles,
+    files: &PackFiles<'_>,
     manifest: &mut PackManifest,
 ) {
-    let WorkingDirectory::Container(seen) = &order.directory else {
+    let WorkingDirectory::Container(seen) = &order.files.outputs.directory else {
         return;
     };
-    let seen = path(seen.as_bytes());
     let inner = seen.strip_prefix("/").unwrap_or(seen);
 
     let changes = files.container.as_ref();
@@ -210,15 +199,14 @@ pub(super) fn note_image_directory(
 
 /// Opens a working directory on the host or in an image. Returns `None` if no outputs are collected
 /// from it.
-fn foreign_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>> {
-    if order.patterns.is_empty() {
+fn foreign_area(order: &PackOrder, files: &PackFiles<'_>) -> io::Result<Option<Area>> {
+    if order.files.outputs.patterns.is_empty() {
         return Ok(None);
     }
 
-    let area = match &order.directory {
+    let area = match &order.files.outputs.directory {
         WorkingDirectory::Slot => return Ok(None),
         WorkingDirectory::Machine(seen) => {
-            let seen = path(seen.as_bytes());
             let directory = open_directory_of_machine(seen)?;
             let symlinks = if files.is_in_sandbox {
                 SymlinkScope::Sandbox {
@@ -232,7 +220,6 @@ fn foreign_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>
             Area::new(directory, false, symlinks)
         }
         WorkingDirectory::Container(seen) => {
-            let seen = path(seen.as_bytes());
             let directory = match (seen.strip_prefix(SLOT), &files.container) {
                 (Ok(in_slot), _) => open_directory(&files.slot, in_slot)?,
                 (Err(_), Some(changes)) => {

@@ -26,8 +26,8 @@ pub(crate) fn enter_existing(namespaces: &NamespaceFiles) -> io::Result<()> {
 fn open_and_enter(namespaces: &NamespaceFiles) -> rustix::io::Result<()> {
     // Once inside the namespaces, this process may no longer access the worker's descriptors.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-    let user = rustix::fs::open(&*namespaces.user, flags, Mode::empty())?;
-    let mount = rustix::fs::open(&*namespaces.mount, flags, Mode::empty())?;
+    let user = rustix::fs::open(&namespaces.user, flags, Mode::empty())?;
+    let mount = rustix::fs::open(&namespaces.mount, flags, Mode::empty())?;
 
     move_into_link_name_space(user.as_fd(), Some(LinkNameSpaceType::User))?;
     move_into_link_name_space(mount.as_fd(), Some(LinkNameSpaceType::Mount))

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
-use rustix::mount::MountFlags;
+use rustix::mount::{MountFlags, UnmountFlags, unmount};
 
 /// The flags of the file systems that a sandbox mounts.
 pub(crate) const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
@@ -62,4 +62,9 @@ pub(crate) fn failed(what: &str, path: impl Display, error: Errno) -> io::Error 
         io::Error::from(error).kind(),
         format!("cannot {what} {path}: {}", io::Error::from(error)),
     )
+}
+
+/// Unmounts the overlay at a directory of the machine, if there is one.
+pub fn remove_overlay(at: &Path) {
+    while unmount(at, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
 }

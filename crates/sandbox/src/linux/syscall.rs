@@ -1,8 +1,7 @@
 //! Safe functions for creating a process and executing a program, and the error of a system call.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, CString, OsStr};
 use std::io;
-use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::ptr;
 
@@ -28,30 +27,33 @@ pub(crate) fn fork(work: impl FnOnce() -> io::Result<()>) -> Result<pid_t, Errno
     unsafe { libc::_exit(i32::from(!matches!(outcome, Ok(Ok(()))))) }
 }
 
-/// The arguments or the environment of a program, as `execve` takes them.
-pub(crate) struct StringList<'a> {
-    /// Invariant: the last pointer is null.
-    pointers: Vec<*const c_char>,
-    strings: PhantomData<&'a CStr>,
+/// Converts a string for a new process, which must not allocate. Fails if it contains a NUL byte.
+pub(crate) fn c_string(text: impl AsRef<OsStr>) -> Result<CString, Errno> {
+    CString::new(text.as_ref().as_encoded_bytes()).map_err(|_| Errno::INVAL)
 }
 
-impl<'a> StringList<'a> {
-    pub(crate) fn new(strings: impl IntoIterator<Item = &'a CStr>) -> Self {
-        let pointers = strings.into_iter().map(CStr::as_ptr);
-        Self {
+/// The arguments or the environment of a program, as `execve` takes them.
+pub(crate) struct StringList {
+    /// Invariant: these point into `_strings`, and the last one is null.
+    pointers: Vec<*const c_char>,
+    _strings: Vec<CString>,
+}
+
+impl StringList {
+    pub(crate) fn new(words: impl IntoIterator<Item: AsRef<OsStr>>) -> Result<Self, Errno> {
+        let strings = words.into_iter().map(c_string);
+        let strings = strings.collect::<Result<Vec<_>, _>>()?;
+        let pointers = strings.iter().map(|string| string.as_ptr());
+        Ok(Self {
             pointers: pointers.chain([ptr::null()]).collect(),
-            strings: PhantomData,
-        }
+            _strings: strings,
+        })
     }
 }
 
 /// Executes a program, and returns only if that fails. Unlike the function of `nix`, it allocates
 /// nothing, so a new process that shares the memory of its parent may call it.
-pub(crate) fn execute(
-    program: &CStr,
-    arguments: &StringList<'_>,
-    variables: &StringList<'_>,
-) -> Errno {
+pub(crate) fn execute(program: &CStr, arguments: &StringList, variables: &StringList) -> Errno {
     // SAFETY: the strings outlive the call, and both lists end in a null pointer.
     unsafe {
         libc::execve(

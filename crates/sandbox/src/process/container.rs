@@ -40,11 +40,11 @@ impl LaunchStep {
 /// Everything that the new process needs, prepared before the fork.
 pub(crate) struct ContainerLaunch<'a> {
     pub(crate) program: &'a CStr,
-    pub(crate) arguments: &'a StringList<'a>,
-    pub(crate) variables: &'a StringList<'a>,
+    pub(crate) arguments: &'a StringList,
+    pub(crate) variables: &'a StringList,
     pub(crate) files: &'a [OwnedFd; 3],
     pub(crate) has_terminal: bool,
-    /// See `StartProgram::container`.
+    /// See `Launcher::Runtime`.
     pub(crate) directory: &'a CStr,
     pub(crate) groups: &'a GroupMounts,
 }

@@ -1,4 +1,4 @@
-//! Runs the copier before the program of a run: a child that copies the inputs (`copy_mode.rs`),
+//! Runs the copier before the program of a run: a child that copies the inputs (`backend/copies.rs`),
 //! restores a checkpoint (`collect/restore.rs`), or both.
 //!
 //! Meanwhile the copier is the run's main process, so it is killed like a program. If it does not
@@ -11,20 +11,22 @@ use wire::Record;
 
 use super::spawn::in_slot;
 use super::{Copier, RunningProgram, SlotProcess};
+use crate::backend;
 use crate::collect::restore::Restore;
-use crate::copy_mode::{CopyFiles, copy_inputs};
 use crate::linux::clock::now;
 use crate::linux::syscall::fork;
 use crate::protocol::outcome::RunEnd;
-use crate::protocol::start::{CopyOrder, StartProgram};
+use crate::protocol::start::StartProgram;
 use crate::protocol::{SlotReport, StartError};
 use crate::security::child;
 
 impl SlotProcess {
-    pub(super) fn start_copying(&mut self, start: StartProgram) {
+    /// Starts the copier of a run, or its program if it needs none.
+    pub(super) fn prepare_and_start(&mut self, start: StartProgram) {
         let run = start.run;
         match self.launch_copier(&start).map_err(in_slot) {
-            Ok(copier) => {
+            Ok(None) => self.start(start),
+            Ok(Some(copier)) => {
                 let mut running = RunningProgram::new(run, copier.pid, now());
                 running.copying = Some((copier, start));
                 self.running = Some(running);
@@ -34,7 +36,20 @@ impl SlotProcess {
     }
 
     /// Starts the copier as the run's user. It exits with 0 if the run's files are complete.
-    fn launch_copier(&mut self, start: &StartProgram) -> io::Result<Copier> {
+    fn launch_copier(&mut self, start: &StartProgram) -> io::Result<Option<Copier>> {
+        let backend = backend::of(&start.files);
+        let mut steps = Vec::from_iter(backend.preparation(&mut self.sandbox)?);
+        if let Some(checkpoint) = &start.checkpoint {
+            steps.push(Box::new(Restore::open(
+                &mut self.sandbox,
+                start,
+                checkpoint,
+            )?));
+        }
+        if steps.is_empty() {
+            return Ok(None);
+        }
+
         // The previous run's memory limit may be too small for the list of copied files.
         if let Some(memory) = &mut self.memory {
             memory.limit(None)?;
@@ -43,32 +58,22 @@ impl SlotProcess {
         let (failure, mut writer) = io::pipe()?;
         rustix::io::ioctl_fionbio(&failure, true)?;
         let mut needed = vec![writer.as_raw_fd()];
-
-        let mut copy = None;
-        if let Some((order, inputs)) = start.copy.as_ref().zip(start.inputs.as_ref()) {
-            let files = CopyFiles::open(&mut self.sandbox, inputs)?;
-            needed.extend(files.descriptors());
-            copy = Some((order, files));
-        }
-        let restore = start.restore.as_ref();
-        let restore = restore.map(|order| Restore::open(&mut self.sandbox, start, order));
-        let restore = restore.transpose()?;
-        needed.extend(restore.iter().flat_map(Restore::descriptors));
+        needed.extend(steps.iter().flat_map(|step| step.descriptors()));
 
         let pid = fork(|| {
             child::confine(start.user.as_ref(), needed)?;
 
-            let Err(error) = write_files(copy, restore) else {
+            let Err(error) = steps.iter().try_for_each(|step| step.run()) else {
                 return Ok(());
             };
             writer.write_all(&error.to_record())?;
             Err(io::Error::other(error.message))
         })?;
-        Ok(Copier {
+        Ok(Some(Copier {
             pid,
             is_canceled: false,
             failure,
-        })
+        }))
     }
 
     /// Continues a run after its copier has exited.
@@ -102,20 +107,4 @@ impl Copier {
             }
         }
     }
-}
-
-fn write_files(
-    copy: Option<(&CopyOrder, CopyFiles)>,
-    restore: Option<Restore<'_>>,
-) -> Result<(), StartError> {
-    if let Some((order, files)) = copy {
-        copy_inputs(order, &files).map_err(|error| error.to_start_error())?;
-    }
-    if let Some(restore) = restore {
-        restore.run().map_err(|error| StartError {
-            message: error.to_string(),
-            ..StartError::of_slot(&error.source)
-        })?;
-    }
-    Ok(())
 }

@@ -18,6 +18,7 @@ use crate::linux::process_tree as tree;
 use crate::protocol::SlotReport;
 use crate::protocol::outcome::{RunEnd, SlotContents};
 use crate::protocol::pack::PackScope;
+use crate::protocol::start::Launcher;
 
 /// How long to wait for killed processes. Any that remain are stuck in the kernel, most likely on a
 /// dead mount: the run is reported as ended, and they are reaped whenever they end.
@@ -26,11 +27,11 @@ const KILL_TIME_MAX: Duration = Duration::from_secs(2);
 /// Interval of checking for remaining processes after a kill.
 const KILL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Time limit for `StartProgram::sweeper`. Shorter than the worker's timeout for a slot process to
+/// Time limit for the sweeper of `Launcher::Engine`. Shorter than the worker's timeout for a slot process to
 /// exit.
 const SWEEP_TIME_MAX: Duration = Duration::from_secs(4);
 
-/// Why `StartProgram::sweeper` has not succeeded.
+/// Why the sweeper of `Launcher::Engine` has not succeeded.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SweepError {
     #[error("the cleanup command timed out")]
@@ -75,8 +76,8 @@ impl SlotProcess {
         let memory_peak_bytes =
             Some(memory_peak_bytes).filter(|peak| ended.memory_max.is_some() && *peak > 0);
 
-        self.additions = self.find_additions(&ended);
-        let additions = self.additions.as_ref().filter(|_| !ended.has_copies);
+        self.additions = self.find_additions(&ended.files);
+        let additions = self.additions.as_ref();
         let contents = additions.map_or(SlotContents::Outputs, Additions::contents);
 
         self.report(&SlotReport::Exited {
@@ -147,9 +148,10 @@ impl SlotProcess {
             running.set_end(RunEnd::Signal(libc::SIGKILL as u8));
         }
 
-        let sweeper = std::mem::take(&mut running.sweeper);
-        if !sweeper.is_empty() {
-            self.unswept = sweeper;
+        if let Launcher::Engine { sweeper } = &mut running.launcher
+            && !sweeper.is_empty()
+        {
+            self.unswept = std::mem::take(sweeper);
             if let Err(why) = self.sweep() {
                 eprintln!("zg-worker slot: cannot clean up after a run yet: {why}");
             }

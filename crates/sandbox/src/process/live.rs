@@ -8,7 +8,6 @@
 //! - The *mounter* waits until the program asks for the live files, mounts them, and exits. Until
 //!   then, the program sees the snapshot.
 
-use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
@@ -23,12 +22,14 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::SlotProcess;
 use super::spawn::in_slot;
+use crate::backend;
 use crate::linux::namespace::create;
 use crate::linux::path::open_path;
 use crate::linux::syscall::fork;
 use crate::protocol::StartError;
 use crate::protocol::paths::{SLOT, WORKER_EXECUTABLE};
 use crate::protocol::start::{LiveOrder, StartProgram};
+use crate::rootfs::input::InputDirectory;
 use crate::rootfs::live::{LiveMount, mount_on_request};
 
 /// The program's socket to the mounter. It writes one byte, and then reads to the end: one NUL byte
@@ -89,10 +90,10 @@ impl SlotProcess {
         let of_helper = of_helper.map_err(in_slot)?;
         let helper_streams = self.helper_streams(files).map_err(in_slot)?;
         let helper = StartProgram {
-            program: CString::new(WORKER_EXECUTABLE).expect("it has no NUL"),
+            program: WORKER_EXECUTABLE.into(),
             arguments: order.helper.clone(),
             variables: order.variables.clone(),
-            directory: c"/".into(),
+            directory: "/".into(),
             user: start.user.clone(),
             ..StartProgram::default()
         };
@@ -135,7 +136,15 @@ impl SlotProcess {
         stream: Option<OwnedFd>,
     ) -> io::Result<Vec<OwnedFd>> {
         let mut files = vec![mount.device.try_clone()?, open_path(Path::new(SLOT))?];
-        files.extend(self.sandbox.open_layers(start)?);
+        if let Some(layering) = backend::of(&start.files).layering() {
+            for path in [
+                self.sandbox.slot_path("zg"),
+                self.sandbox.host_path(layering.inputs),
+            ] {
+                let layer = InputDirectory::open(&path)?.detach()?;
+                files.push(layer.open_below(Path::new("."), OFlags::PATH | OFlags::DIRECTORY)?);
+            }
+        }
         while files.len() < HELPER_DESCRIPTORS.len() - 1 {
             files.push(self.null.try_clone()?);
         }

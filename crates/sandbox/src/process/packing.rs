@@ -6,35 +6,37 @@ use std::path::Path;
 
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::Signal;
-use wire::path::as_path;
 
 use super::freezer::Reason;
-use super::{RunningPacker, RunningProgram, SlotProcess, signal_child};
+use super::{RunningPacker, SlotProcess, signal_child};
+use crate::backend;
 use crate::collect::additions::{Additions, SlotLayers};
 use crate::collect::{self, PackFiles};
 use crate::linux::path::open_path;
 use crate::linux::process_tree as tree;
 use crate::protocol::SlotReport;
-use crate::protocol::pack::{OuterArea, PackOrder, PackScope, WorkspaceAreas};
+use crate::protocol::files::RunFiles;
+use crate::protocol::outputs::WorkspaceAreas;
+use crate::protocol::pack::{PackOrder, PackScope};
 use crate::protocol::paths::SLOT;
 use crate::security::user::AsUser;
 
 impl SlotProcess {
     /// Scans the slot after a run. Returns `None` unless the run has only added files, and nothing
     /// can add more.
-    pub(super) fn find_additions(&mut self, ended: &RunningProgram) -> Option<Additions> {
+    pub(super) fn find_additions(&mut self, files: &RunFiles) -> Option<Additions> {
         if !self.strays.is_empty() || !self.unswept.is_empty() {
             return None;
         }
 
+        let backend = backend::of(files);
         let mut layers = SlotLayers {
             upper: open_path(&self.sandbox.slot_path("zg")).ok()?,
             inputs: None,
-            has_copies: ended.has_copies,
+            unscanned: backend.own_directories(),
         };
-        if let Some(inputs) = &ended.inputs {
-            let path = self.sandbox.host_path(inputs);
-            layers.inputs = Some(open_path(as_path(path.to_bytes())).ok()?);
+        if let Some(layering) = backend.layering() {
+            layers.inputs = Some(open_path(&self.sandbox.host_path(layering.inputs)).ok()?);
         }
         Additions::find(&layers, &mut self.clean_directories)
     }
@@ -42,11 +44,11 @@ impl SlotProcess {
     /// Packs the files of the run that has ended last.
     pub(super) fn pack(&mut self, mut order: PackOrder) {
         // The ancestors of the working directory need not be searched again.
-        if let Some(additions) = self.additions.as_ref().filter(|_| !order.has_copies)
-            && let Some(WorkspaceAreas { work, outer, .. }) = &mut order.workspace
+        if let Some(additions) = &self.additions
+            && let Some(WorkspaceAreas { work, outer, .. }) = &mut order.files.outputs.workspace
         {
-            let work = work.as_ref().map(OuterArea::place);
-            outer.retain(|outer| additions.has_below(outer.place(), work));
+            let work = work.as_ref().map(|work| &*work.place);
+            outer.retain(|outer| additions.has_below(&outer.place, work));
         }
 
         // Leaving a cgroup takes milliseconds, so its limit is lifted instead.
@@ -67,7 +69,8 @@ impl SlotProcess {
             return None;
         }
 
-        let files = PackFiles::open(&self.sandbox, order).ok()?;
+        let backend = backend::of(&order.files);
+        let files = PackFiles::open(&self.sandbox, order, &*backend).ok()?;
         let _acting = AsUser::of(order.user.as_ref()).ok()?;
         collect::to_bytes(order, &files).ok()
     }
@@ -76,7 +79,10 @@ impl SlotProcess {
     /// written it to a file.
     pub(super) fn finish_packing(&mut self, order: &PackOrder, pack: Option<Vec<u8>>) {
         // The worker checks whether a member of a gang has written to `$ZG_OUTPUT_DIR`.
-        let additions = self.additions.take().filter(|_| !order.has_agent);
+        let additions = self
+            .additions
+            .take()
+            .filter(|_| !order.files.outputs.has_agent);
         let is_reset = additions.is_some_and(|it| self.remove_additions(&it, order).is_ok());
 
         // After the report, the worker deletes the files in the background. An overlay would keep
@@ -112,7 +118,8 @@ impl SlotProcess {
         }
 
         let (failure, writer) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
-        let mut files = PackFiles::open(&self.sandbox, order)?;
+        let backend = backend::of(&order.files);
+        let mut files = PackFiles::open(&self.sandbox, order, &*backend)?;
         if !is_live {
             // Without this directory, the packer copies all files.
             files.links = collect::create_links_directory(&self.sandbox, order).ok();

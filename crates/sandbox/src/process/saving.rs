@@ -17,6 +17,7 @@ use crate::linux::clock::now;
 use crate::linux::process_tree as tree;
 use crate::protocol::SlotReport;
 use crate::protocol::pack::PackOrder;
+use crate::protocol::start::Launcher;
 
 /// Time that the threads get to halt, in each try. A thread may wait for another one that is halted
 /// already, as a parent does after `vfork`. Only thawing the run resolves that.
@@ -90,7 +91,7 @@ impl SlotProcess {
     }
 
     fn freeze_for_save(&mut self) -> Result<(), SaveError> {
-        if self.running.as_ref().is_some_and(|it| it.is_in_engine) {
+        if let Some(Launcher::Engine { .. }) = self.running.as_ref().map(|run| &run.launcher) {
             return Err(SaveError::InEngine);
         }
 

@@ -5,12 +5,11 @@
 //! directory and close descriptors only since glibc 2.34, and `std::process::Command` passes on the
 //! caller's signal mask, in which a slot process blocks all signals.
 
-use std::borrow::Cow;
-use std::ffi::{CStr, CString};
+use std::ffi::{CStr, OsStr, OsString};
 use std::io::{self, Read};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use libc::{c_int, c_void, pid_t};
 use rustix::fs::{Access, CWD, FileType, Mode, OFlags, ResolveFlags, access, fstat, openat2};
@@ -20,11 +19,11 @@ use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
 use wire::path::as_path;
 
 use super::container::{ContainerLaunch, LaunchStep, lead_group};
-use crate::linux::syscall::{StringList, execute, last_errno, unblock_signals};
+use crate::linux::syscall::{StringList, c_string, execute, last_errno, unblock_signals};
 use crate::protocol::StartError;
 use crate::protocol::outcome::{EXIT_CODE_NOT_FOUND, EXIT_CODE_NOT_STARTABLE};
 use crate::protocol::paths::{WORKER_EXECUTABLE, WORKER_NAME};
-use crate::protocol::start::StartProgram;
+use crate::protocol::start::{Launcher, StartProgram};
 use crate::rootfs::Sandbox;
 use crate::security::capabilities::drop_capabilities;
 use crate::security::seccomp_landlock::ProgramRestrictions;
@@ -33,7 +32,7 @@ use crate::security::seccomp_landlock::ProgramRestrictions;
 const PATH_DEFAULT: &[u8] = b"/bin:/usr/bin";
 
 /// The shell that runs scripts that do not name an interpreter.
-const SHELL: &CStr = c"/bin/sh";
+const SHELL: &str = "/bin/sh";
 
 /// Bytes of stack that a new process has until it executes its program.
 const CHILD_STACK_SIZE: usize = 32 * 1024;
@@ -45,12 +44,8 @@ pub(super) fn in_slot(error: io::Error) -> StartError {
     }
 }
 
-pub(crate) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError {
-    let message = format!(
-        "{what} {}: {}",
-        path.to_string_lossy(),
-        io::Error::from(errno)
-    );
+pub(crate) fn not_startable(what: &str, path: &Path, errno: Errno) -> StartError {
+    let message = format!("{what} {}: {}", path.display(), io::Error::from(errno));
     StartError::new(errno.raw_os_error(), message)
 }
 
@@ -65,14 +60,16 @@ pub(crate) fn launch(
     inherited: &[OwnedFd],
     sandbox: &Sandbox,
 ) -> Result<pid_t, StartError> {
-    let program = find_program(start)?;
-    let arguments = StringList::new(start.arguments.iter().map(CString::as_c_str));
-    let variables = StringList::new(start.variables.iter().map(CString::as_c_str));
+    let invalid = |errno| not_startable("cannot run", &start.program, errno);
+    let path = find_program(start)?;
+    let program = c_string(&path).map_err(invalid)?;
+    let arguments = StringList::new(&start.arguments).map_err(invalid)?;
+    let variables = StringList::new(&start.variables).map_err(invalid)?;
 
-    if let Some(container) = &start.container {
+    if let Launcher::Runtime(container) = &start.launcher {
         let groups = sandbox
             .groups
-            .for_container(as_path(container.to_bytes()), start.shown_memory)
+            .for_container(container, start.limits.shown_memory)
             .map_err(|error| StartError::of_slot(&error))?;
         let launch = ContainerLaunch {
             program: &program,
@@ -80,7 +77,7 @@ pub(crate) fn launch(
             variables: &variables,
             files,
             has_terminal: start.has_terminal(),
-            directory: container,
+            directory: &c_string(container).map_err(invalid)?,
             groups: &groups,
         };
         return launch.start().map_err(|(step, errno)| match step {
@@ -88,7 +85,7 @@ pub(crate) fn launch(
                 not_startable("cannot create a mount namespace for", &start.program, errno)
             }
             LaunchStep::Mount => not_startable("cannot mount an overlay in", container, errno),
-            LaunchStep::Execute => not_startable("cannot run", &start.program, errno),
+            LaunchStep::Execute => invalid(errno),
         });
     }
 
@@ -96,9 +93,9 @@ pub(crate) fn launch(
         .map_err(|errno| not_startable("cannot enter", &start.directory, errno))?;
     // The worker's own executable is started through a magic symlink in `/proc`, and is safe to
     // expose.
-    let is_own = program.to_bytes() == WORKER_EXECUTABLE.as_bytes();
-    if !is_own && let Err(Errno::LOOP) = open_plain(&directory, &program, OFlags::empty()) {
-        return Err(not_startable("cannot run", &start.program, Errno::LOOP));
+    let is_own = path.as_os_str() == WORKER_EXECUTABLE;
+    if !is_own && let Err(Errno::LOOP) = open_plain(&directory, &path, OFlags::empty()) {
+        return Err(invalid(Errno::LOOP));
     }
 
     let seccomp_landlock = sandbox
@@ -118,7 +115,7 @@ pub(crate) fn launch(
         .collect::<Result<Vec<_>, _>>()
         .map_err(|errno| StartError::of_slot(&errno.into()))?;
 
-    let spawn = |program, arguments: &StringList<'_>| {
+    let spawn = |program: &CStr, arguments: &StringList| {
         NewProcess {
             program,
             arguments,
@@ -128,8 +125,8 @@ pub(crate) fn launch(
             directory: &directory,
             has_terminal: start.has_terminal(),
             umask: start.umask,
-            stack_limit: start.stack_limit,
-            resident_max: Some(start.shown_memory)
+            stack_limit: start.limits.stack,
+            resident_max: Some(start.limits.shown_memory)
                 .filter(|bytes| *bytes > 0 && !sandbox.confines()),
             is_confined: sandbox.confines(),
             seccomp_landlock: seccomp_landlock.as_ref(),
@@ -140,9 +137,12 @@ pub(crate) fn launch(
 
     let started = match spawn(&program, &arguments) {
         Err(Errno::NOEXEC) => {
-            let rest = start.arguments.iter().skip(1).map(CString::as_c_str);
-            let arguments = StringList::new([SHELL, &program].into_iter().chain(rest));
-            spawn(SHELL, &arguments)
+            let rest = start.arguments.iter().skip(1).map(OsString::as_os_str);
+            let words = [OsStr::new(SHELL), path.as_os_str()]
+                .into_iter()
+                .chain(rest);
+            let arguments = StringList::new(words).map_err(invalid)?;
+            spawn(&c_string(SHELL).map_err(invalid)?, &arguments)
         }
         outcome => outcome,
     };
@@ -151,23 +151,21 @@ pub(crate) fn launch(
 
 /// Starts `arguments[0]` with no environment and no standard streams except standard error.
 /// `WORKER_NAME` stands for the worker's own executable.
-pub(crate) fn launch_plain(arguments: &[CString]) -> Result<pid_t, Errno> {
+pub(crate) fn launch_plain(arguments: &[OsString]) -> Result<pid_t, Errno> {
     let null = || rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
     let files = [null()?, null()?, fcntl_dupfd_cloexec(io::stderr(), 0)?];
     // This descriptor must stay open until the program has started.
-    let directory = open_plain(CWD, c"/", OFlags::DIRECTORY)?;
+    let directory = open_plain(CWD, Path::new("/"), OFlags::DIRECTORY)?;
 
-    let own = CString::new(WORKER_EXECUTABLE).expect("it has no NUL");
-    let program = if arguments[0].to_bytes() == WORKER_NAME.as_bytes() {
-        &own
-    } else {
-        &arguments[0]
+    let program = match &arguments[0] {
+        name if name == WORKER_NAME => OsStr::new(WORKER_EXECUTABLE),
+        name => name,
     };
 
     NewProcess {
-        program,
-        arguments: &StringList::new(arguments.iter().map(CString::as_c_str)),
-        variables: &StringList::new([]),
+        program: &c_string(program)?,
+        arguments: &StringList::new(arguments)?,
+        variables: &StringList::new([""; 0])?,
         files: &files,
         inherited: &[],
         directory: &directory,
@@ -185,8 +183,8 @@ pub(crate) fn launch_plain(arguments: &[CString]) -> Result<pid_t, Errno> {
 /// Everything that a new process needs until it executes its program.
 struct NewProcess<'a> {
     program: &'a CStr,
-    arguments: &'a StringList<'a>,
-    variables: &'a StringList<'a>,
+    arguments: &'a StringList,
+    variables: &'a StringList,
     files: &'a [OwnedFd; 3],
     inherited: &'a [OwnedFd],
     directory: &'a OwnedFd,
@@ -296,13 +294,13 @@ impl NewProcess<'_> {
 /// Opens a path without following magic symlinks to the open files of processes, such as
 /// `/proc/self/fd/3`. They would expose files that this process has open and that the sandbox
 /// hides.
-fn open_plain(at: impl AsFd, path: &CStr, flags: OFlags) -> Result<OwnedFd, Errno> {
+fn open_plain(at: impl AsFd, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
     openat2(&at, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)
 }
 
 /// True for a regular file that `open_plain` reaches.
-fn is_plain_file(path: &CStr) -> bool {
+fn is_plain_file(path: &Path) -> bool {
     open_plain(CWD, path, OFlags::empty())
         .and_then(fstat)
         .is_ok_and(|found| FileType::from_raw_mode(found.st_mode).is_file())
@@ -310,37 +308,37 @@ fn is_plain_file(path: &CStr) -> bool {
 
 /// Returns the path of the program: as given if it contains a slash, otherwise the first match in
 /// the run's `PATH`.
-fn find_program(start: &StartProgram) -> Result<Cow<'_, CStr>, StartError> {
-    let name = start.program.as_bytes();
-    if name.contains(&b'/') {
-        return Ok(Cow::Borrowed(&start.program));
+fn find_program(start: &StartProgram) -> Result<PathBuf, StartError> {
+    let name = &start.program;
+    if has_slash(name) {
+        return Ok(name.clone());
     }
 
     let search = start
         .variables
         .iter()
-        .find_map(|variable| variable.as_bytes().strip_prefix(b"PATH="));
+        .find_map(|variable| variable.as_encoded_bytes().strip_prefix(b"PATH="));
     let mut errno = Errno::NOENT;
     for directory in search.unwrap_or(PATH_DEFAULT).split(|byte| *byte == b':') {
         // Relative and empty elements are relative to the run's working directory, as in a shell.
-        let directory = as_path(start.directory.as_bytes()).join(as_path(directory));
-        let path = directory.join(as_path(name));
-        let path = CString::new(path.into_os_string().into_encoded_bytes())
-            .expect("made of strings without NUL");
+        let path = start.directory.join(as_path(directory)).join(name);
         if name.is_empty() || !is_plain_file(&path) {
             continue;
         }
-        if access(path.as_c_str(), Access::EXEC_OK).is_ok() {
-            return Ok(Cow::Owned(path));
+        if access(&path, Access::EXEC_OK).is_ok() {
+            return Ok(path);
         }
         errno = Errno::ACCESS;
     }
     Err(explain(start, errno))
 }
 
+fn has_slash(program: &Path) -> bool {
+    program.as_os_str().as_encoded_bytes().contains(&b'/')
+}
+
 /// Translates an error of `NewProcess::spawn`.
 fn explain(start: &StartProgram, errno: Errno) -> StartError {
-    let directory = as_path(start.directory.as_bytes());
     // Changing the directory and executing the program fail with the same error numbers.
     if let Err(errno) = open_plain(CWD, &start.directory, OFlags::DIRECTORY) {
         return not_startable("cannot enter", &start.directory, errno);
@@ -350,14 +348,10 @@ fn explain(start: &StartProgram, errno: Errno) -> StartError {
     if errno == Errno::NOENT {
         error.exit_code = EXIT_CODE_NOT_FOUND;
         // The kernel reports a missing interpreter as if the script did not exist.
-        if start.program.as_bytes().contains(&b'/')
-            && let Some(interpreter) =
-                interpreter(&directory.join(as_path(start.program.as_bytes())))
+        if has_slash(&start.program)
+            && let Some(interpreter) = interpreter(&start.directory.join(&start.program))
         {
-            error.message = format!(
-                "cannot run {}: {interpreter}",
-                start.program.to_string_lossy()
-            );
+            error.message = format!("cannot run {}: {interpreter}", start.program.display());
         }
     }
     error

@@ -1,18 +1,17 @@
 //! Starts the program of a run, and the commands of its sessions, with their standard streams and
 //! limits.
 
-use std::ffi::CStr;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 
 use libc::pid_t;
 use rustix::fs::{FileType, OFlags, fstat};
 use rustix::io::Errno;
 use rustix::thread::{CpuSet, sched_setaffinity};
 use wire::OutputStream;
-use wire::path::as_path;
 
 use super::live::LiveRun;
 use super::spawn::{in_slot, launch, not_startable};
@@ -20,36 +19,35 @@ use super::stdio::connected::ConnectedStreams;
 use super::stdio::redirect::{self, ErrorFile};
 use super::stdio::spool::Spool;
 use super::{RunningProgram, SlotProcess, inherited};
+use crate::backend;
 use crate::cgroup::OomScore;
 use crate::cgroup::mount::ShownUsage;
 use crate::linux::clock::now;
 use crate::protocol::credentials::Credentials;
 use crate::protocol::outcome::EXIT_CODE_NOT_STARTABLE;
-use crate::protocol::start::{RestoreOrder, StartProgram};
+use crate::protocol::start::{Launcher, StartProgram};
 use crate::protocol::{ENGINE_AWAY, SlotReport, StartError};
 use crate::rootfs::input::InputDirectory;
 use crate::security::user::AsUser;
 
 impl SlotProcess {
-    pub(super) fn start(&mut self, start: &StartProgram) {
+    pub(super) fn start(&mut self, start: StartProgram) {
         let run = start.run;
         let started = now();
-        let usage = match self.make_ready(start) {
+        let usage = match self.make_ready(&start) {
             Ok(usage) => usage,
             Err(error) => return self.report(&SlotReport::Failed { run, error }),
         };
 
-        match self.launch(start) {
+        match self.launch(&start) {
             Ok((main, live, save_notes)) => {
                 self.running = Some(RunningProgram {
-                    memory_max: start.memory,
-                    shown_memory: start.shown_memory,
+                    memory_max: start.limits.memory,
+                    shown_memory: start.limits.shown_memory,
                     shown_usage: usage,
-                    inputs: start.inputs.clone(),
-                    has_copies: start.copy.is_some(),
-                    sweeper: start.sweeper.clone(),
                     has_terminal: start.has_terminal(),
-                    is_in_engine: start.is_runtime && start.container.is_none(),
+                    files: start.files,
+                    launcher: start.launcher,
                     save_notes,
                     live,
                     ..RunningProgram::new(run, main, started)
@@ -85,11 +83,11 @@ impl SlotProcess {
         }
 
         if let Some(memory) = &mut self.memory
-            && let Err(error) = memory.limit(start.memory)
+            && let Err(error) = memory.limit(start.limits.memory)
         {
             // Most likely the limit is too small to start anything, or is below the current usage,
             // which includes in-memory files left by an earlier run.
-            let message = match start.memory {
+            let message = match start.limits.memory {
                 Some(bytes) => format!("cannot limit memory to {bytes} bytes: {error}"),
                 None => format!("cannot remove the memory limit: {error}"),
             };
@@ -113,17 +111,17 @@ impl SlotProcess {
         &mut self,
         start: &StartProgram,
     ) -> Result<(pid_t, Option<LiveRun>, ErrorFile), StartError> {
-        self.sandbox
-            .prepare(start)
-            .map_err(|error| match error.kind() {
-                ErrorKind::PermissionDenied => StartError {
-                    message: error.to_string(),
-                    ..in_slot(error)
-                },
-                _ => in_slot(error),
-            })?;
+        backend::mount_all(&mut self.sandbox, start).map_err(|error| match error.kind() {
+            ErrorKind::PermissionDenied => StartError {
+                message: error.to_string(),
+                ..in_slot(error)
+            },
+            _ => in_slot(error),
+        })?;
         self.use_cpus(start).map_err(in_slot)?;
-        self.streams.begin(start.output_size_max).map_err(in_slot)?;
+        self.streams
+            .begin(start.limits.output_size_max)
+            .map_err(in_slot)?;
         let stdin = self.open_stdin(start)?;
 
         let acting = act_as(start.user.as_ref(), start)?;
@@ -149,8 +147,8 @@ impl SlotProcess {
         }
         self.connect_run(start, &connected.of_worker)
             .map_err(in_slot)?;
-        if let Some(order) = &start.restore {
-            self.restore_streams(order).map_err(in_slot)?;
+        if let Some(checkpoint) = &start.checkpoint {
+            self.restore_streams(checkpoint).map_err(in_slot)?;
         }
 
         self.error_file = ErrorFile::of(start, &files[2]);
@@ -166,12 +164,12 @@ impl SlotProcess {
         Ok((main, live, ErrorFile::for_saves(start, &files[2])))
     }
 
-    fn restore_streams(&mut self, order: &RestoreOrder) -> io::Result<()> {
-        for (stream, path) in [
-            (OutputStream::Output, &order.stdout),
-            (OutputStream::Error, &order.stderr),
+    fn restore_streams(&mut self, checkpoint: &Path) -> io::Result<()> {
+        for (stream, name) in [
+            (OutputStream::Output, "stdout"),
+            (OutputStream::Error, "stderr"),
         ] {
-            let earlier = File::open(as_path(self.sandbox.host_path(path).to_bytes()))?;
+            let earlier = File::open(self.sandbox.host_path(&checkpoint.join(name)))?;
             self.streams.continue_from(stream, earlier)?;
         }
         Ok(())
@@ -191,32 +189,40 @@ impl SlotProcess {
 
     /// Opens standard input: a file of the machine, an input, or `/dev/null`.
     fn open_stdin(&self, start: &StartProgram) -> Result<OwnedFd, StartError> {
-        let (path, opened) = match (&start.stdin_file, &start.stdin_files) {
-            (Some(path), _) => (path, self.open_host_stdin(start, path)),
-            (None, Some(files)) => (&start.stdin, self.open_input(start, files)),
-            (None, None) => return self.null.try_clone().map_err(in_slot),
+        let Some(path) = &start.streams.stdin else {
+            return self.null.try_clone().map_err(in_slot);
+        };
+
+        let opened = match &start.streams.stdin_inputs {
+            Some(files) => self.open_input(start, files, path),
+            None => self.open_host_stdin(start, path),
         };
         opened
             .and_then(refuse_directory)
             .map_err(|errno| not_startable("cannot read standard input from", path, errno))
     }
 
-    fn open_host_stdin(&self, start: &StartProgram, path: &CStr) -> Result<OwnedFd, Errno> {
+    fn open_host_stdin(&self, start: &StartProgram, path: &Path) -> Result<OwnedFd, Errno> {
         let _acting = AsUser::of(start.user.as_ref())?;
         redirect::open_input(&self.sandbox, path)
     }
 
-    /// Opens `start.stdin` in the directory of inputs `files`.
-    fn open_input(&self, start: &StartProgram, files: &CStr) -> Result<OwnedFd, Errno> {
+    /// Opens a path in the directory of inputs `files`.
+    fn open_input(
+        &self,
+        start: &StartProgram,
+        files: &Path,
+        path: &Path,
+    ) -> Result<OwnedFd, Errno> {
         let mut directory = InputDirectory::open(&self.sandbox.host_path(files))?;
         // Other programs see the whole machine anyway, or get a pipe from a Docker Engine.
-        if self.sandbox.confines() || start.container.is_some() {
+        if self.sandbox.confines() || matches!(start.launcher, Launcher::Runtime(_)) {
             directory = directory.detach()?;
         }
 
         // The user that an image specifies does not own the inputs.
         let _acting = AsUser::of(start.program_user())?;
-        directory.open_below(&start.stdin, OFlags::RDONLY)
+        directory.open_below(path, OFlags::RDONLY)
     }
 
     /// Opens standard output or error: the job's own file, or else a pipe to the spool file. The
@@ -227,9 +233,10 @@ impl SlotProcess {
         start: &StartProgram,
         stream: OutputStream,
     ) -> Result<OwnedFd, StartError> {
+        let streams = &start.streams;
         let (what, spool, file) = match stream {
-            OutputStream::Output => ("output", &start.stdout, &start.stdout_file),
-            OutputStream::Error => ("error", &start.stderr, &start.stderr_file),
+            OutputStream::Output => ("output", &streams.stdout, &streams.stdout_file),
+            OutputStream::Error => ("error", &streams.stderr, &streams.stderr_file),
         };
         let Some(file) = file else {
             let path = self.sandbox.host_path(spool);
@@ -242,7 +249,7 @@ impl SlotProcess {
         let opened = redirect::open_output(&self.sandbox, file, start).map_err(|errno| {
             not_startable(&format!("cannot write standard {what} to"), file, errno)
         })?;
-        if start.is_runtime {
+        if start.is_runtime() {
             self.streams
                 .pipe_to_open(opened.into(), start.user.clone())
                 .map_err(in_slot)
@@ -256,20 +263,20 @@ impl SlotProcess {
     fn use_cpus(&mut self, start: &StartProgram) -> io::Result<()> {
         if let Some(cpu_time) = &mut self.cpu_time {
             // The affinity alone is not enough, because a program can change it.
-            cpu_time.limit(Some(start.cpus_milli).filter(|milli| *milli > 0))?;
+            cpu_time.limit(Some(start.limits.cpus_milli).filter(|milli| *milli > 0))?;
         }
-        if !self.is_exposed && self.cpus == start.cpus {
+        if !self.is_exposed && self.cpus == start.limits.cpus {
             return Ok(());
         }
 
-        self.cpus.clone_from(&start.cpus);
+        self.cpus.clone_from(&start.limits.cpus);
         let mut set = CpuSet::new();
-        for cpu in &start.cpus {
+        for cpu in &start.limits.cpus {
             set.set(*cpu as usize);
         }
         Ok(sched_setaffinity(
             None,
-            if start.cpus.is_empty() {
+            if start.limits.cpus.is_empty() {
                 &self.all_cpus
             } else {
                 &set

@@ -6,15 +6,13 @@
 //! installs an environment.
 
 use std::cmp::Reverse;
-use std::ffi::CString;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use wire::job::WORK_DIRECTORY;
 use wire::limit::MIB;
-use wire::path::as_path;
 
-use super::c_string::CText;
+use super::os_text::OsText;
 use super::paths::{SLOT, WORKSPACE};
 
 /// Larger files are assumed to be data, and are not searched for paths.
@@ -26,25 +24,25 @@ pub struct Relocation {
     /// The longest match applies, and the last of equal ones.
     #[bilrost(1)]
     pub moved: Vec<MovedPath>,
-    /// In the form of `CopyOrder::renewed`.
-    #[bilrost(tag(2), encoding(unpacked<CText>))]
-    pub environments: Vec<CString>,
+    /// See `copy_path`.
+    #[bilrost(tag(2), encoding(unpacked<OsText>))]
+    pub environments: Vec<PathBuf>,
 }
 
 /// A directory's absolute path on the user's computer, and the path at which the program sees it.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct MovedPath {
-    #[bilrost(tag(1), encoding(CText))]
-    pub from: CString,
-    #[bilrost(tag(2), encoding(CText))]
-    pub to: CString,
+    #[bilrost(tag(1), encoding(OsText))]
+    pub from: PathBuf,
+    #[bilrost(tag(2), encoding(OsText))]
+    pub to: PathBuf,
 }
 
 impl Relocation {
     /// True if the input at this path, with `length` bytes, may have to be adapted.
     pub(crate) fn covers(&self, path: &Path, length: u64) -> bool {
         let mut environments = self.environments.iter();
-        length <= TEXT_SIZE_MAX && environments.any(|it| path.starts_with(as_path(it.as_bytes())))
+        length <= TEXT_SIZE_MAX && environments.any(|top| path.starts_with(top))
     }
 
     /// Returns the content of an input with the paths rewritten.
@@ -55,7 +53,7 @@ impl Relocation {
 
         let mut mentions = Vec::new();
         for MovedPath { from, to } in self.moved.iter().rev() {
-            let from = from.as_bytes();
+            let from = from.as_os_str().as_encoded_bytes();
             let in_slot = if from == WORK_DIRECTORY.as_bytes() {
                 from.to_vec()
             } else {
@@ -73,7 +71,7 @@ impl Relocation {
             // Matches can overlap, because one path may be a part of another.
             if copied <= mention.start {
                 adapted.extend(&content[copied..mention.start]);
-                adapted.extend(to.as_bytes());
+                adapted.extend(to.as_os_str().as_encoded_bytes());
                 copied = mention.end;
             }
         }
@@ -129,11 +127,11 @@ mod tests {
     fn a_path_is_found_in_a_text_unless_it_is_part_of_another() {
         for text in [
             "/a/b",
-            "/a/b/c",
+            "/a/b/",
             "--in=/a/b",
             "cat '/a/b/c'",
             "-I/a/b",
-            "cc -I/a/b/c",
+            "cc -I/a/b/",
         ] {
             assert_eq!(mentions_of(text.as_bytes(), b"/a/b").count(), 1, "{text}");
         }
@@ -145,10 +143,10 @@ mod tests {
     #[test]
     fn each_moved_path_is_replaced_once_and_only_in_text() {
         let moved = [
-            (c"/a", c"/link/slot"),
-            (c"/link", c"/link/slot"),
-            (c"/zg/work", c"/link/slot"),
-            (c"/a/nfs", c"/a/nfs"),
+            ("/a", "/link/slot"),
+            ("/link", "/link/slot"),
+            ("/zg/work", "/link/slot"),
+            ("/a/nfs", "/a/nfs"),
         ];
         let moved = moved.map(|(from, to)| MovedPath {
             from: from.into(),

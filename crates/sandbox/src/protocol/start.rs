@@ -1,13 +1,14 @@
-//! The description of one run: its program, streams, mounts, user and limits.
+//! The description of one run: its program, streams, files, user and limits.
 
-use std::ffi::CString;
+use std::ffi::{OsStr, OsString};
+use std::path::PathBuf;
 
+use wire::bytes_text;
 use wire::stream::TerminalSize;
 
-use super::c_string::CText;
 use super::credentials::Credentials;
-use super::pack::WorkspaceAreas;
-use super::relocation::Relocation;
+use super::files::RunFiles;
+use super::os_text::OsText;
 
 /// The command to start a program. Paths are paths on the machine, unless a field says that the
 /// program sees them.
@@ -18,146 +19,141 @@ pub struct StartProgram {
     pub run: u64,
     /// A path that the program sees, or a name to look up in the `PATH` of `variables`, as a shell
     /// does.
-    #[bilrost(tag(2), encoding(CText))]
-    pub program: CString,
+    #[bilrost(tag(2), encoding(OsText))]
+    pub program: PathBuf,
     /// The complete `argv`, including `argv[0]`.
-    #[bilrost(tag(3), encoding(unpacked<CText>))]
-    pub arguments: Vec<CString>,
+    #[bilrost(tag(3), encoding(unpacked<OsText>))]
+    pub arguments: Vec<OsString>,
     /// The complete environment, with each environment variable as `NAME=value`.
-    #[bilrost(tag(4), encoding(unpacked<CText>))]
-    pub variables: Vec<CString>,
+    #[bilrost(tag(4), encoding(unpacked<OsText>))]
+    pub variables: Vec<OsString>,
     /// The working directory that the program sees; must exist.
-    #[bilrost(tag(5), encoding(CText))]
-    pub directory: CString,
-    /// The path of standard input in `stdin_files`. If `stdin_files` is unset, the program reads
-    /// `/dev/null`.
-    #[bilrost(tag(6), encoding(CText))]
-    pub stdin: CString,
-    /// The spool file for standard output.
-    #[bilrost(tag(7), encoding(CText))]
-    pub stdout: CString,
-    /// The spool file for standard error.
-    #[bilrost(tag(8), encoding(CText))]
-    pub stderr: CString,
-    /// A file that the program itself appends its standard output to, instead of the spool file.
-    #[bilrost(tag(9), encoding(CText))]
-    pub stdout_file: Option<CString>,
-    /// Like `stdout_file`, for standard error.
-    #[bilrost(tag(10), encoding(CText))]
-    pub stderr_file: Option<CString>,
-    /// A directory whose subdirectory `work` has the inputs for the program's working directory.
-    #[bilrost(tag(11), encoding(CText))]
-    pub inputs: Option<CString>,
-    /// A directory that the program sees as `/zg/bin`.
-    #[bilrost(tag(12), encoding(CText))]
-    pub program_directory: Option<CString>,
-    /// The checkpoint that the program starts in.
-    #[bilrost(13)]
-    pub restore: Option<RestoreOrder>,
-    /// Show the machine's `/tmp` instead of a private one.
-    #[bilrost(14)]
-    pub host_tmp: bool,
-    /// The user of the run; `None` = the user of the slot process.
-    #[bilrost(15)]
-    pub user: Option<Credentials>,
-    /// True if `program` is a container runtime. It runs as the user of the slot process, and
-    /// starts the run's program as `user`. It gets only pipes for standard output and error.
-    #[bilrost(16)]
-    pub is_runtime: bool,
-    /// Incremented whenever the worker changes the slot's directory.
-    #[bilrost(17)]
-    pub changes: u64,
-    /// For a run in a container, a directory that contains `lower`, `points`, `upper`, `work` and
-    /// `root`. The program (the container runtime) starts in this directory, with an overlay
-    /// mounted at `root`. `lower` and `points` are the read-only layers, and changes go to `upper`.
-    #[bilrost(tag(18), encoding(CText))]
-    pub container: Option<CString>,
-    /// The `argv` of a command that removes the run's leftovers outside this slot, or empty. It
-    /// runs after all processes of the run have ended, for whatever reason, and before the end is
-    /// reported.
-    #[bilrost(tag(19), encoding(unpacked<CText>))]
-    pub sweeper: Vec<CString>,
-    /// Memory limit for all processes of the run together, in bytes.
-    #[bilrost(20)]
-    pub memory: Option<u64>,
-    /// Limit for standard output and error together, in bytes.
-    #[bilrost(21)]
-    pub output_size_max: u64,
-    /// Numbers of the CPUs that the program may use; empty = all.
-    #[bilrost(tag(22), encoding(packed))]
-    pub cpus: Vec<u32>,
-    /// Limit on the program's CPU time, in thousandths of a CPU. Enforced by the slot's cgroup.
-    #[bilrost(23)]
-    pub cpus_milli: u32,
-    /// The input directory that contains `stdin`. Symlinks below it are not followed.
-    #[bilrost(tag(24), encoding(CText))]
-    pub stdin_files: Option<CString>,
-    /// Further directories to show in the sandbox, in this order.
-    #[bilrost(25)]
-    pub shown: Vec<ShownDirectory>,
-    /// Device files that the program must not open: the GPUs of other runs.
-    #[bilrost(tag(26), encoding(unpacked<CText>))]
-    pub denied_devices: Vec<CString>,
-    /// A file that is opened as the run's user, instead of `stdin`.
-    #[bilrost(tag(27), encoding(CText))]
-    pub stdin_file: Option<CString>,
-    /// Truncate `stdout_file` and `stderr_file` first.
-    #[bilrost(28)]
-    pub truncates: bool,
-    /// The umask for the program and for creating `stdout_file` and `stderr_file`. `None` keeps the
-    /// slot process's umask.
-    #[bilrost(29)]
+    #[bilrost(tag(5), encoding(OsText))]
+    pub directory: PathBuf,
+    /// The umask for the program and for creating the files of its streams. `None` keeps the slot
+    /// process's umask.
+    #[bilrost(6)]
     pub umask: Option<u32>,
+    /// The user of the run; `None` = the user of the slot process.
+    #[bilrost(7)]
+    pub user: Option<Credentials>,
+    #[bilrost(oneof(8, 9))]
+    pub launcher: Launcher,
+    #[bilrost(10)]
+    pub streams: StandardStreams,
+    #[bilrost(11)]
+    pub files: RunFiles,
+    #[bilrost(12)]
+    pub live: Option<LiveOrder>,
+    #[bilrost(13)]
+    pub limits: Limits,
+    /// True if checkpoints of the run will be saved.
+    #[bilrost(14)]
+    pub has_checkpoints: bool,
+    /// The directory with the checkpoint that the program starts in: its `pack`, and the `stdout`
+    /// and `stderr` that the run continues.
+    #[bilrost(tag(15), encoding(OsText))]
+    pub checkpoint: Option<PathBuf>,
+    /// Incremented whenever the worker changes the slot's directory.
+    #[bilrost(16)]
+    pub changes: u64,
     /// When the run's lease expires, in microseconds of `CLOCK_BOOTTIME`. After that, the run is
     /// frozen or is not started.
-    #[bilrost(30)]
+    #[bilrost(17)]
     pub lease_end: Option<u64>,
-    /// Copy `inputs` into the slot's working directory, instead of mounting an overlay.
-    #[bilrost(31)]
-    pub copy: Option<CopyOrder>,
-    /// Without a sandbox: the directory of the machine at which the overlay is mounted.
-    #[bilrost(tag(32), encoding(CText))]
-    pub machine_overlay: Option<CString>,
-    /// The directory below `inputs` that the program sees as `/zg/in`; `None` = `work`.
-    #[bilrost(tag(33), encoding(CText))]
-    pub work_inputs: Option<CString>,
-    /// Directories that together have the same content as `inputs`, but are faster to read. If
-    /// there are any, they are the lower layers of the overlay, the topmost first.
-    #[bilrost(tag(36), encoding(unpacked<CText>))]
-    pub layers: Vec<CString>,
-    /// The home directory in the `/etc/passwd` entry of a user who exists only in the cluster.
-    #[bilrost(tag(34), encoding(CText))]
-    pub home: Option<CString>,
-    #[bilrost(37)]
-    pub connected: Connected,
-    /// The memory limit that the program can read, in bytes: `memory`, or else all memory that the
-    /// worker offers.
-    #[bilrost(38)]
-    pub shown_memory: u64,
-    /// Addresses and their host names, which override the machine's entries in the sandbox's
-    /// `/etc/hosts`.
-    #[bilrost(39)]
-    pub hosts: Vec<(String, String)>,
-    /// True if checkpoints of the run will be saved.
-    #[bilrost(40)]
-    pub has_checkpoints: bool,
-    /// The program's soft stack limit in bytes, which is capped by the slot process's hard limit.
-    /// `None` keeps the slot process's soft limit.
-    #[bilrost(41)]
-    pub stack_limit: Option<u64>,
-    #[bilrost(42)]
-    pub live: Option<LiveOrder>,
 }
 
 impl StartProgram {
     pub fn has_terminal(&self) -> bool {
-        matches!(self.connected, Connected::Terminal(_))
+        matches!(self.streams.connected, Connected::Terminal(_))
+    }
+
+    /// True if `program` is a container runtime. It runs as the user of the slot process, and
+    /// starts the run's program as `user`. It gets only pipes for standard output and error.
+    pub(crate) fn is_runtime(&self) -> bool {
+        self.launcher != Launcher::Direct
     }
 
     /// The user that `program` runs as; `None` = the user of the slot process.
     pub(crate) fn program_user(&self) -> Option<&Credentials> {
-        self.user.as_ref().filter(|_| !self.is_runtime)
+        self.user.as_ref().filter(|_| !self.is_runtime())
     }
+
+    /// Checks the strings that come from the job.
+    pub fn check(&self) -> Result<(), NulByte> {
+        let streams = &self.streams;
+        let files = [&streams.stdin, &streams.stdout_file, &streams.stderr_file];
+        let paths = files.into_iter().flatten().chain([&self.program]);
+
+        let mut words = self.arguments.iter().chain(&self.variables);
+        words.try_for_each(NulByte::check)?;
+        paths.chain([&self.directory]).try_for_each(NulByte::check)
+    }
+}
+
+/// A string contains a NUL byte, and so cannot be passed to the kernel.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("'{}' contains a NUL byte", bytes_text(.0))]
+pub struct NulByte(Vec<u8>);
+
+impl NulByte {
+    pub fn check(text: impl AsRef<OsStr>) -> Result<(), Self> {
+        let bytes = text.as_ref().as_encoded_bytes();
+        if bytes.contains(&0) {
+            return Err(Self(bytes.to_vec()));
+        }
+        Ok(())
+    }
+}
+
+/// What starts the program of a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Oneof)]
+pub enum Launcher {
+    /// The slot process itself.
+    #[default]
+    Direct,
+    /// A container runtime. It starts in this directory, which contains `lower`, `points`, `upper`,
+    /// `work` and `root`, with an overlay mounted at `root`. `lower` and `points` are the read-only
+    /// layers, and changes go to `upper`.
+    #[bilrost(tag(8), encoding(OsText))]
+    Runtime(PathBuf),
+    /// A Docker Engine, so the run's program is no descendant of the slot process.
+    #[bilrost(tag(9), message)]
+    Engine {
+        /// The `argv` of a command that removes the container. It runs after all processes of the
+        /// run have ended, for whatever reason, and before the end is reported.
+        #[bilrost(encoding(unpacked<OsText>))]
+        sweeper: Vec<OsString>,
+    },
+}
+
+/// The default reads `/dev/null`, and has no spool files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct StandardStreams {
+    /// The file for standard input: a path in `stdin_inputs`, or else a path of the machine that is
+    /// opened as the run's user.
+    #[bilrost(tag(1), encoding(OsText))]
+    pub stdin: Option<PathBuf>,
+    /// The input directory that contains `stdin`. Symlinks below it are not followed.
+    #[bilrost(tag(2), encoding(OsText))]
+    pub stdin_inputs: Option<PathBuf>,
+    /// The spool file for standard output.
+    #[bilrost(tag(3), encoding(OsText))]
+    pub stdout: PathBuf,
+    /// The spool file for standard error.
+    #[bilrost(tag(4), encoding(OsText))]
+    pub stderr: PathBuf,
+    /// A file that the program itself appends its standard output to, instead of the spool file.
+    #[bilrost(tag(5), encoding(OsText))]
+    pub stdout_file: Option<PathBuf>,
+    /// Like `stdout_file`, for standard error.
+    #[bilrost(tag(6), encoding(OsText))]
+    pub stderr_file: Option<PathBuf>,
+    /// Truncate `stdout_file` and `stderr_file` first.
+    #[bilrost(7)]
+    pub truncates: bool,
+    #[bilrost(8)]
+    pub connected: Connected,
 }
 
 /// The standard streams of a program that are connected to the worker. The worker receives their
@@ -179,74 +175,44 @@ pub enum Connected {
     Socket,
 }
 
-/// A directory or file that programs see at an absolute path.
-#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
-pub struct ShownDirectory {
-    /// The input directory that contains `source`, which is then read-only. Symlinks below it are
-    /// not followed. If `None`, `source` is a real path in the sandbox, or with `in_place` any
-    /// host path.
-    #[bilrost(tag(1), encoding(CText))]
-    pub files: Option<CString>,
-    #[bilrost(tag(2), encoding(CText))]
-    pub source: CString,
-    #[bilrost(tag(3), encoding(CText))]
-    pub at: CString,
-    #[bilrost(4)]
-    pub in_place: Option<InPlace>,
-}
-
-/// The settings for a directory that comes from the machine's own file system.
+/// The resources that a run may use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
-pub struct InPlace {
-    /// True if the directory is skipped unless the run's user can open it.
+pub struct Limits {
+    /// Memory limit for all processes of the run together, in bytes. Runs without one share the
+    /// memory that no run has reserved.
     #[bilrost(1)]
-    pub is_optional: bool,
-    /// The files and directories to cover if they exist, relative to the directory.
-    #[bilrost(tag(2), encoding(unpacked<CText>))]
-    pub masked: Vec<CString>,
-    /// True for an input of a cached run, which may be a file too. It is read-only, and is skipped
-    /// if it cannot be opened without following a symlink, because the run sees the same path
-    /// through its overlay.
+    pub memory: Option<u64>,
+    /// The memory limit that the program can read, in bytes: `memory`, or else all memory that the
+    /// worker offers.
+    #[bilrost(2)]
+    pub shown_memory: u64,
+    /// The program's soft stack limit in bytes, which is capped by the slot process's hard limit.
+    /// `None` keeps the slot process's soft limit.
     #[bilrost(3)]
-    pub is_input: bool,
-}
-
-/// The command to copy the inputs of a run.
-#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
-pub struct CopyOrder {
-    /// The paths at which this run's inputs differ from the previous run's. They are relative to
-    /// the working directory, or absolute for the rest of the workspace.
-    #[bilrost(tag(1), encoding(unpacked<CText>))]
-    pub renewed: Vec<CString>,
-    #[bilrost(2)]
-    pub relocation: Option<Relocation>,
-}
-
-/// The command to put the files of a checkpoint back into the slot.
-#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
-pub struct RestoreOrder {
-    /// The checkpoint, as a pack on the machine.
-    #[bilrost(tag(1), encoding(CText))]
-    pub pack: CString,
-    /// See `PackOrder::workspace`.
-    #[bilrost(2)]
-    pub workspace: Option<WorkspaceAreas>,
-    /// The files with the standard output and error of the checkpoint, which the run continues.
-    #[bilrost(tag(3), encoding(CText))]
-    pub stdout: CString,
-    #[bilrost(tag(4), encoding(CText))]
-    pub stderr: CString,
+    pub stack: Option<u64>,
+    /// Limit on the program's CPU time, in thousandths of a CPU. Enforced by the slot's cgroup.
+    #[bilrost(4)]
+    pub cpus_milli: u32,
+    /// Numbers of the CPUs that the program may use; empty = all.
+    #[bilrost(tag(5), encoding(packed))]
+    pub cpus: Vec<u32>,
+    /// Limit for standard output and error together, in bytes.
+    #[bilrost(6)]
+    pub output_size_max: u64,
+    /// Device files that the program must not open: the GPUs of other runs.
+    #[bilrost(tag(7), encoding(unpacked<OsText>))]
+    pub denied_devices: Vec<PathBuf>,
 }
 
 /// The command to mount live files for a run. See `process/live.rs`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct LiveOrder {
     /// The `argv` with which the worker's executable serves the mount.
-    #[bilrost(tag(1), encoding(unpacked<CText>))]
-    pub helper: Vec<CString>,
+    #[bilrost(tag(1), encoding(unpacked<OsText>))]
+    pub helper: Vec<OsString>,
     /// The helper's complete environment.
-    #[bilrost(tag(2), encoding(unpacked<CText>))]
-    pub variables: Vec<CString>,
+    #[bilrost(tag(2), encoding(unpacked<OsText>))]
+    pub variables: Vec<OsString>,
     /// What to mount, with parents before their children.
     #[bilrost(3)]
     pub points: Vec<LivePoint>,
@@ -259,11 +225,11 @@ pub struct LiveOrder {
 /// A path of the sandbox at which a run with live files gets a mount.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct LivePoint {
-    #[bilrost(tag(1), encoding(CText))]
-    pub at: CString,
+    #[bilrost(tag(1), encoding(OsText))]
+    pub at: PathBuf,
     /// A directory of the live mount. `None` keeps what the sandbox had at this path before.
-    #[bilrost(tag(2), encoding(CText))]
-    pub source: Option<CString>,
+    #[bilrost(tag(2), encoding(OsText))]
+    pub source: Option<PathBuf>,
     #[bilrost(3)]
     pub is_read_only: bool,
 }

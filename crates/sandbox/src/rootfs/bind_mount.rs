@@ -1,4 +1,4 @@
-//! Mounts the directories of a job at the paths that they have on the user's machine.
+//! Mounts the table of a run in its sandbox.
 //!
 //! The job controls these paths and all symlinks in its files, and this process is privileged. So
 //! it does not follow symlinks when opening a mount source, and it opens shared host directories as
@@ -10,46 +10,40 @@ use std::path::{Path, PathBuf};
 
 use job::TMP_DIRECTORIES;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstatvfs, openat2};
+use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
-use wire::path::as_path;
 
+use super::Sandbox;
 use super::host_path::is_temporary;
 use super::input::{InputDirectory, set_read_only};
 use super::mount_point::{self, PointKind};
-use super::{Sandbox, SandboxMounts};
 use crate::linux::path::{descriptor_path, is_directory, open_path};
 use crate::protocol::credentials::Credentials;
+use crate::protocol::files::{Mount, RunFiles, Source, Writes};
 use crate::protocol::paths::SLOT;
-use crate::protocol::start::{InPlace, ShownDirectory};
 use crate::security::user::AsUser;
 
 /// The mounted directories that belong to the run, so that mount points can be made in them.
 type OwnDirectories = Vec<(PathBuf, OwnedFd)>;
 
 /// A directory or file that is about to be mounted.
-struct Source<'a> {
-    shown: &'a ShownDirectory,
+struct OpenSource<'a> {
+    mount: &'a Mount,
     file: OwnedFd,
     /// The real path of a directory of the machine.
     real: Option<PathBuf>,
 }
 
-impl Source<'_> {
-    fn at(&self) -> &Path {
-        as_path(self.shown.at.to_bytes())
-    }
-}
-
 impl Sandbox {
     pub(super) fn show_all(
         &mut self,
-        mounts: &SandboxMounts,
+        files: &RunFiles,
         user: Option<&Credentials>,
     ) -> io::Result<()> {
         // A mount may cover the source of a later one.
         let mut sources = Vec::new();
-        for shown in &mounts.shown {
-            sources.extend(self.open_source(shown, user).map_err(failed(shown))?);
+        for mount in &files.mounts {
+            sources.extend(self.open_source(mount, user).map_err(failed(mount))?);
         }
 
         self.make_outermost_points(&sources, user)?;
@@ -58,9 +52,9 @@ impl Sandbox {
         let mut mounted = Vec::new();
         for source in &sources {
             let mount = self
-                .point_for(source, &mounted, mounts.host_tmp, &mut own, user)
+                .point_for(source, &mounted, files.host_tmp, &mut own, user)
                 .and_then(|point| self.mount_source(source, &point, user))
-                .map_err(failed(source.shown))?;
+                .map_err(failed(source.mount))?;
             mounted.push((source, mount));
         }
         Ok(())
@@ -69,28 +63,34 @@ impl Sandbox {
     /// Returns the mount point for a source. `mounted` has the earlier sources with their mounts.
     fn point_for(
         &mut self,
-        source: &Source<'_>,
-        mounted: &[(&Source<'_>, OwnedFd)],
+        source: &OpenSource<'_>,
+        mounted: &[(&OpenSource<'_>, OwnedFd)],
         host_tmp: bool,
         own: &mut OwnDirectories,
         user: Option<&Credentials>,
     ) -> io::Result<OwnedFd> {
-        let at = source.at();
+        let at = &source.mount.at;
+        if source.mount.is_fixed() {
+            return open_path(at);
+        }
+
         let kind = point_kind(&source.file)?;
         let outer = mounted.iter().rev().find_map(|(outer, mount)| {
-            let below = at.strip_prefix(outer.at()).ok()?;
+            let below = at.strip_prefix(&outer.mount.at).ok()?;
             Some((outer, mount, below))
         });
 
         match outer {
             // Nothing may be created in a directory of the machine.
             Some((outer, _, below)) if outer.real.is_some() => {
-                self.points.make(outer.at(), below, kind, user)
+                self.points.make(&outer.mount.at, below, kind, user)
             }
             // Covering a directory of the workspace would list it, and make it read-only.
-            Some((outer, mount, below)) if source.real.is_some() && outer.shown.files.is_none() => {
+            Some((outer, mount, below))
+                if source.real.is_some() && outer.mount.source == Source::Slot =>
+            {
                 mount_point::make_in_own(mount, below, kind, user)
-                    .or_else(|_| self.points.make(outer.at(), below, kind, user))
+                    .or_else(|_| self.points.make(&outer.mount.at, below, kind, user))
             }
             Some(_) | None => self.make_point(at, kind, host_tmp, own, user),
         }
@@ -101,18 +101,18 @@ impl Sandbox {
     /// copies would otherwise outlive the run.
     fn make_outermost_points(
         &mut self,
-        sources: &[Source<'_>],
+        sources: &[OpenSource<'_>],
         user: Option<&Credentials>,
     ) -> io::Result<()> {
         let mut of_run = vec![Path::new(SLOT)];
         of_run.extend(TMP_DIRECTORIES.map(Path::new));
 
         for source in sources {
-            let at = source.at();
+            let at = &source.mount.at;
             if !of_run.iter().any(|outer| at.starts_with(outer)) {
                 point_kind(&source.file)
                     .and_then(|kind| self.make_point(at, kind, false, &mut Vec::new(), user))
-                    .map_err(failed(source.shown))?;
+                    .map_err(failed(source.mount))?;
                 of_run.push(at);
             }
         }
@@ -122,51 +122,55 @@ impl Sandbox {
     /// Returns `None` for an optional directory that the run does not get.
     fn open_source<'a>(
         &self,
-        shown: &'a ShownDirectory,
+        mount: &'a Mount,
         user: Option<&Credentials>,
-    ) -> io::Result<Option<Source<'a>>> {
-        let source = as_path(shown.source.to_bytes());
-        if let Some(InPlace {
-            is_optional,
-            is_input,
-            ..
-        }) = shown.in_place
-        {
-            let _acting = AsUser::of(user)?;
-            // Any job may name optional directories, even one that may not use `--host-tmp`.
-            let is_of_cluster = user.is_some_and(|user| user.is_of_cluster);
-
-            let opened = if is_input {
-                self.open_input(source)
-            } else {
-                self.open_directory(source)
-            };
-            return match opened {
-                Ok((_, real)) if is_optional && is_of_cluster && is_temporary(&real) => Ok(None),
-                Ok((file, real)) => {
-                    let real = Some(real);
-                    Ok(Some(Source { shown, file, real }))
-                }
-                Err(_) if is_input => Ok(None),
-                // Without the mount, the files that a program writes there would be lost.
-                Err(error) if is_optional && error != rustix::io::Errno::NOENT => Ok(None),
-                Err(error) => Err(error.into()),
-            };
-        }
-
-        let directory = match &shown.files {
-            Some(files) => InputDirectory::open(&self.host_path(files))?
-                .open_below(&shown.source, OFlags::PATH),
-            None => {
+    ) -> io::Result<Option<OpenSource<'a>>> {
+        let path = &mount.path;
+        let file = match &mount.source {
+            Source::Slot => {
                 let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-                openat2(CWD, source, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)
+                let path = Path::new(SLOT).join(path);
+                openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)?
+            }
+            Source::Inputs(directory) => {
+                InputDirectory::open(&self.host_path(directory))?.open_below(path, OFlags::PATH)?
+            }
+            Source::Worker => open_path(&self.host_path(path))?,
+            Source::Host | Source::OptionalHost | Source::HostInput => {
+                return self.open_of_host(mount, user);
             }
         };
-        Ok(Some(Source {
-            shown,
-            file: directory?,
-            real: None,
-        }))
+        let real = None;
+        Ok(Some(OpenSource { mount, file, real }))
+    }
+
+    fn open_of_host<'a>(
+        &self,
+        mount: &'a Mount,
+        user: Option<&Credentials>,
+    ) -> io::Result<Option<OpenSource<'a>>> {
+        let is_optional = mount.source == Source::OptionalHost;
+        let is_input = mount.source == Source::HostInput;
+        // Any job may name optional directories, even one that may not use `--host-tmp`.
+        let is_of_cluster = user.is_some_and(|user| user.is_of_cluster);
+
+        let _acting = AsUser::of(user)?;
+        let opened = if is_input {
+            self.open_input(&mount.path)
+        } else {
+            self.open_directory(&mount.path)
+        };
+        match opened {
+            Ok((_, real)) if is_optional && is_of_cluster && is_temporary(&real) => Ok(None),
+            Ok((file, real)) => {
+                let real = Some(real);
+                Ok(Some(OpenSource { mount, file, real }))
+            }
+            Err(_) if is_input => Ok(None),
+            // Without the mount, the files that a program writes there would be lost.
+            Err(error) if is_optional && error != Errno::NOENT => Ok(None),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn make_point(
@@ -230,25 +234,28 @@ impl Sandbox {
     /// Returns the root of the new mount.
     fn mount_source(
         &mut self,
-        source: &Source<'_>,
+        source: &OpenSource<'_>,
         point: &OwnedFd,
         user: Option<&Credentials>,
     ) -> io::Result<OwnedFd> {
         let mount = mount_point::bind(&source.file, point)?;
         self.mounted.push(mount.try_clone()?);
 
-        let is_input = source.shown.files.is_some();
-        if is_input && !fstatvfs(&mount)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
-            mount_point::set_writable(&mount, false)?;
-        }
-        if let Some((in_place, real)) = source.shown.in_place.as_ref().zip(source.real.as_ref()) {
-            if in_place.is_input && !set_read_only(&mount)? {
-                // Without the mount, the run reads the input through its overlay.
-                unmount(descriptor_path(&mount), UnmountFlags::DETACH)?;
-                return Ok(mount);
+        let is_refused = source.mount.writes == Writes::Refused;
+        let Some(real) = &source.real else {
+            // Without FUSE, inputs are plain copies that all chunks of the job share.
+            if is_refused && !fstatvfs(&mount)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
+                mount_point::set_writable(&mount, false)?;
             }
-            self.mask(&mount, real, in_place, user)?;
+            return Ok(mount);
+        };
+
+        if is_refused && !set_read_only(&mount)? {
+            // Without the mount, the run reads the input through its overlay.
+            unmount(descriptor_path(&mount), UnmountFlags::DETACH)?;
+            return Ok(mount);
         }
+        self.mask(&mount, real, &source.mount.masked, user)?;
         Ok(mount)
     }
 
@@ -257,11 +264,10 @@ impl Sandbox {
         &mut self,
         mount: &OwnedFd,
         real: &Path,
-        in_place: &InPlace,
+        masked: &[PathBuf],
         user: Option<&Credentials>,
     ) -> io::Result<()> {
-        let masked = in_place.masked.iter();
-        let mut paths: Vec<PathBuf> = masked.map(|it| real.join(as_path(it.to_bytes()))).collect();
+        let mut paths: Vec<PathBuf> = masked.iter().map(|path| real.join(path)).collect();
         // Only a temporary directory is opened outside the sandbox, where nothing is covered yet.
         if is_temporary(real) {
             paths.extend(self.hidden.iter().cloned());
@@ -289,7 +295,7 @@ fn point_kind(source: &OwnedFd) -> io::Result<PointKind> {
     })
 }
 
-fn failed(shown: &ShownDirectory) -> impl Fn(io::Error) -> io::Error {
-    let at = shown.at.to_string_lossy();
+fn failed(mount: &Mount) -> impl Fn(io::Error) -> io::Error {
+    let at = mount.at.display();
     move |error| io::Error::new(error.kind(), format!("cannot mount {at}: {error}"))
 }

@@ -1,8 +1,7 @@
 //! Keeps a run from opening certain devices, such as the GPUs of other runs.
 
-use std::ffi::CString;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags, fstatvfs, statvfs};
 use rustix::io::Errno;
@@ -37,13 +36,12 @@ impl Sandbox {
         )
         .map_err(|error| failed("hide", path.display(), error))
     }
+}
 
-    /// False if a denied device file has been created or recreated since the mounts were set up.
-    pub(super) fn are_devices_denied(&self) -> bool {
-        let is_denied = |path: &CString| match statvfs(&**path) {
-            Ok(mount) => mount.f_flag.contains(StatVfsMountFlags::NODEV),
-            Err(_) => true,
-        };
-        self.mounts.denied_devices.iter().all(is_denied)
-    }
+/// False if a denied device file has been created or recreated since the mounts were set up.
+pub(super) fn are_denied(devices: &[PathBuf]) -> bool {
+    devices.iter().all(|path| match statvfs(path) {
+        Ok(mount) => mount.f_flag.contains(StatVfsMountFlags::NODEV),
+        Err(_) => true,
+    })
 }

@@ -14,7 +14,6 @@ use std::path::{Path, PathBuf};
 use job::is_in_tmp;
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat2};
 use rustix::io::Errno;
-use wire::path::as_path;
 
 use super::{MEMORY_DIRECTORIES, Sandbox};
 use crate::linux::path::{descriptor_path, open_in_root};
@@ -108,10 +107,8 @@ impl Sandbox {
     /// tmpfs that was created for its mount point, may hide the host's file.
     fn has_mounts_beside(&self, real: &Path) -> bool {
         let top = real.iter().nth(1);
-        self.mounts
-            .shown
-            .iter()
-            .any(|shown| as_path(shown.at.to_bytes()).iter().nth(1) == top)
+        let mut mounts = self.mounts.iter().flat_map(|mounts| &mounts.files.mounts);
+        mounts.any(|mount| mount.at.iter().nth(1) == top)
     }
 }
 

@@ -4,8 +4,8 @@
 //! that it was opened on. A program's descriptor therefore comes from a detached, read-only mount
 //! of the job's own directory: it has no parent directory, and cannot be reopened for writing.
 
-use std::ffi::CStr;
 use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
 
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
@@ -17,7 +17,7 @@ use crate::linux::syscall::last_errno;
 pub(crate) struct InputDirectory(OwnedFd);
 
 impl InputDirectory {
-    pub(crate) fn open(path: &CStr) -> Result<Self, Errno> {
+    pub(crate) fn open(path: &Path) -> Result<Self, Errno> {
         rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).map(Self)
     }
 
@@ -34,7 +34,7 @@ impl InputDirectory {
     }
 
     /// Opens a path below the directory. Symlinks are not followed, because the job controls them.
-    pub(crate) fn open_below(&self, path: &CStr, flags: OFlags) -> Result<OwnedFd, Errno> {
+    pub(crate) fn open_below(&self, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
         let resolve = ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH;
         openat2(
             &self.0,

@@ -3,7 +3,6 @@
 //! The job's user serves that mount. So only a child process enters it, which has the user's ids
 //! and no privilege but to mount.
 
-use std::ffi::CStr;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -118,7 +117,7 @@ fn clone_source(root: &OwnedFd, point: &LivePoint) -> io::Result<Option<OwnedFd>
     Ok((!point.is_read_only || set_read_only(&mount)?).then_some(mount))
 }
 
-fn open(directory: impl AsFd, path: &CStr, flags: OFlags) -> Result<OwnedFd, Errno> {
+fn open(directory: impl AsFd, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
     openat2(
         directory,
@@ -130,6 +129,6 @@ fn open(directory: impl AsFd, path: &CStr, flags: OFlags) -> Result<OwnedFd, Err
 }
 
 fn failed_at(point: &LivePoint) -> impl Fn(io::Error) -> io::Error {
-    let at = point.at.to_string_lossy();
+    let at = point.at.display();
     move |error| io::Error::other(format!("cannot mount the live files at {at}: {error}"))
 }

@@ -1,6 +1,6 @@
 //! Stages a job's workspace, and finds the locations of the job's other inputs in it.
 
-mod copy_mode;
+pub(crate) mod copy_mode;
 pub(crate) mod layers;
 pub(crate) mod read_hints;
 
@@ -14,14 +14,12 @@ use wire::workspace::JobWorkspace;
 use wire::{Duration, EntryKind};
 
 use crate::core::JobDetails;
-use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE, place_of};
+use crate::host::directory::{WORK_PLACE, place_of};
 use crate::mount::fetcher::InputError;
-use crate::mount::{
-    InputKind, InputTree, LayerRole, MountedWorkspace, PublishedInput, WorkspacePlace,
-};
+use crate::mount::{InputKind, InputTree, LayerRole, MountedWorkspace, PublishedInput};
 use crate::plan::chunk::Chunk;
-use crate::plan::job::{JobPlan, WorkspaceMode};
-use crate::plan::places::{moves_files, place_in_workspace};
+use crate::plan::job::{JobPlan, WorkspacePlace};
+use crate::plan::places::place_in_workspace;
 use crate::plan::workspace::{StoredWorkspace, TreeBytes};
 use crate::stage::input_file::{InputFile, input_path, part_of, stored_input};
 use layers::{JobSource, Layers};
@@ -70,7 +68,7 @@ impl Workspaces {
         let layers = self.layers.read(job, &inputs)?;
 
         let mut mounted = None;
-        if plan.workspace != Some(WorkspaceMode::Copied) {
+        if plan.mounted_workspace.is_some() {
             let source = Box::new(JobSource {
                 layers: self.layers.clone(),
                 job: job.clone(),
@@ -148,22 +146,9 @@ impl StagedWorkspace {
         layer.is_some_and(|layer| layer.is_environment())
     }
 
-    /// Returns where the mount shows the workspace, or `None` if the workspace is copied.
-    pub(crate) fn place_in_mount(&self, plan: &JobPlan) -> Option<WorkspacePlace> {
-        let (place, path) = match plan.workspace? {
-            WorkspaceMode::Whole => (WORKSPACE_PLACE, Path::new("/")),
-            WorkspaceMode::ProjectDir => (WORK_PLACE, self.spec.project_dir()?),
-            WorkspaceMode::Copied => return None,
-        };
-        Some(WorkspacePlace {
-            place: as_path(place).to_owned(),
-            path: path.to_owned(),
-        })
-    }
-
     /// Returns the input that shows the workspace, or `None` if the workspace is copied.
     pub(crate) fn published(&self, plan: &JobPlan) -> Option<PublishedInput> {
-        let WorkspacePlace { place, path } = self.place_in_mount(plan)?;
+        let WorkspacePlace { place, path } = plan.mounted_workspace.clone()?;
         Some(PublishedInput {
             path: place.into_os_string().into_encoded_bytes(),
             kind: InputKind::Workspace {
@@ -280,11 +265,8 @@ impl StagedWorkspace {
     ) -> Result<(), InputError> {
         self.place_all(&run.plan, inputs)?;
 
-        let spec = &run.job.spec;
-        if moves_files(spec) {
-            let copies = row_paths(run).flat_map(|(path, _)| self.row_copies(spec, &path));
-            inputs.splice(..0, copies);
-        }
+        let copies = row_paths(run).flat_map(|(path, _)| self.row_copies(&run.job.spec, &path));
+        inputs.splice(..0, copies);
         Ok(())
     }
 }

@@ -28,11 +28,11 @@ pub(crate) struct ConnectedStreams {
 impl ConnectedStreams {
     /// Creates the connected streams. The caller must have switched to the run's user.
     pub(crate) fn open(start: &StartProgram, is_session: bool) -> io::Result<Self> {
-        match start.connected {
+        match start.streams.connected {
             Connected::Nothing => Ok(Self::default()),
             Connected::Pipes => Self::pipes(is_session),
             Connected::Terminal(size) => Self::terminal(size),
-            Connected::Socket => Self::socket(start.is_runtime),
+            Connected::Socket => Self::socket(start.is_runtime()),
         }
     }
 
@@ -93,7 +93,7 @@ impl SlotProcess {
             return Ok(());
         }
         if start.has_terminal() {
-            let spool = self.sandbox.host_path(&start.stdout);
+            let spool = self.sandbox.host_path(&start.streams.stdout);
             self.streams.add_terminal(ends[0].try_clone()?, spool)?;
         }
         self.pass_to_worker(start.run, None, ends)

@@ -1,13 +1,11 @@
 //! The files of the worker's machine that a job names as its standard streams. They are opened as
 //! the job's user.
 
-use std::ffi::CStr;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use rustix::fs::{FileType, Mode, OFlags};
 use rustix::io::Errno;
-use wire::path::as_path;
 
 use crate::protocol::start::StartProgram;
 use crate::rootfs::Sandbox;
@@ -16,8 +14,8 @@ use crate::rootfs::Sandbox;
 const UMASK_DEFAULT: u32 = 0o022;
 
 /// Opens the file of `--host-stdin`.
-pub(crate) fn open_input(sandbox: &Sandbox, path: &CStr) -> Result<OwnedFd, Errno> {
-    let file = sandbox.open_stream(as_path(path.to_bytes()), OFlags::RDONLY)?;
+pub(crate) fn open_input(sandbox: &Sandbox, path: &Path) -> Result<OwnedFd, Errno> {
+    let file = sandbox.open_stream(path, OFlags::RDONLY)?;
     rustix::fs::fcntl_setfl(&file, OFlags::empty())?;
     Ok(file)
 }
@@ -25,14 +23,14 @@ pub(crate) fn open_input(sandbox: &Sandbox, path: &CStr) -> Result<OwnedFd, Errn
 /// Opens the file of `--stdout` or `--stderr`.
 pub(crate) fn open_output(
     sandbox: &Sandbox,
-    path: &CStr,
+    path: &Path,
     start: &StartProgram,
 ) -> Result<OwnedFd, Errno> {
     let own_umask =
         rustix::process::umask(Mode::from_raw_mode(start.umask.unwrap_or(UMASK_DEFAULT)));
     let opened = open_creating(
         sandbox,
-        as_path(path.to_bytes()),
+        path,
         OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND,
     );
     rustix::process::umask(own_umask);
@@ -40,11 +38,11 @@ pub(crate) fn open_output(
 
     let found = rustix::fs::fstat(&file)?;
     let kind = FileType::from_raw_mode(found.st_mode);
-    if start.truncates && kind.is_file() && found.st_size > 0 {
+    if start.streams.truncates && kind.is_file() && found.st_size > 0 {
         rustix::fs::ftruncate(&file, 0)?;
     }
 
-    if !start.is_runtime {
+    if !start.is_runtime() {
         rustix::fs::fcntl_setfl(&file, OFlags::APPEND)?;
         return Ok(file);
     }
@@ -104,13 +102,13 @@ pub(crate) struct ErrorFile(Option<OwnedFd>);
 
 impl ErrorFile {
     pub(crate) fn of(start: &StartProgram, stderr: &OwnedFd) -> Self {
-        let is_kept = start.stderr_file.is_some() && is_plain(stderr) == Ok(true);
+        let is_kept = start.streams.stderr_file.is_some() && is_plain(stderr) == Ok(true);
         Self(is_kept.then(|| stderr.try_clone().ok()).flatten())
     }
 
     /// Like `of` for a run with checkpoints, but also accepts the pipe to the spool file.
     pub(crate) fn for_saves(start: &StartProgram, stderr: &OwnedFd) -> Self {
-        match (start.has_checkpoints, &start.stderr_file) {
+        match (start.has_checkpoints, &start.streams.stderr_file) {
             (false, _) => Self::default(),
             (true, Some(_)) => Self::of(start, stderr),
             (true, None) => Self(stderr.try_clone().ok()),

@@ -9,10 +9,10 @@
 //! The thread is started only when it is first needed, because programs start faster from a
 //! single-threaded process.
 
-use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustix::buffer::spare_capacity;
@@ -47,7 +47,7 @@ pub(crate) enum Overflow {
 /// The streams of the slot's runs, one run after another.
 pub(crate) struct Streams {
     /// Files that contain output of an earlier run.
-    used: Vec<CString>,
+    used: Vec<PathBuf>,
     /// The current run's streams, unless they were handed to the thread.
     current: Option<RunStreams>,
     /// The current run's streams while the thread reads them.
@@ -83,7 +83,7 @@ struct Pipe {
 /// The file in which the worker expects a stream.
 pub(crate) struct Spool {
     pub(crate) stream: OutputStream,
-    pub(crate) path: CString,
+    pub(crate) path: PathBuf,
 }
 
 impl Streams {
@@ -133,7 +133,7 @@ impl Streams {
         let truncate =
             OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         for path in self.used.drain(..) {
-            match rustix::fs::open(&*path, truncate, Mode::empty()) {
+            match rustix::fs::open(path, truncate, Mode::empty()) {
                 // The worker may have moved the file away.
                 Ok(_) | Err(Errno::NOENT) => {}
                 Err(errno) => return Err(errno.into()),
@@ -162,7 +162,7 @@ impl Streams {
     }
 
     /// Copies the output of the terminal with this master to the file at `path`.
-    pub(crate) fn add_terminal(&mut self, master: OwnedFd, path: CString) -> io::Result<()> {
+    pub(crate) fn add_terminal(&mut self, master: OwnedFd, path: PathBuf) -> io::Result<()> {
         self.add(Pipe {
             reader: master,
             spool: Some(Spool {
@@ -364,7 +364,7 @@ impl Pipe {
                 | OFlags::NOFOLLOW
                 | OFlags::NONBLOCK
                 | OFlags::CLOEXEC;
-            let file = File::from(rustix::fs::open(&**path, flags, Mode::RUSR | Mode::WUSR)?);
+            let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?);
 
             // After a truncation, even of an empty file, ext4 writes to the disk at `close`.
             if file.metadata()?.len() > 0 {
@@ -392,7 +392,7 @@ mod tests {
     fn stdout_at(path: &std::path::Path) -> Spool {
         Spool {
             stream: OutputStream::Output,
-            path: CString::new(path.as_os_str().as_encoded_bytes()).expect("it has no NUL"),
+            path: path.to_owned(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Builds the trees that a chunk gets in copy mode. `plan/copy_paths.rs` decides where their files
+//! Builds the trees that a chunk gets in copy mode. `plan/files/copy.rs` decides where their files
 //! are.
 
 use std::os::unix::ffi::OsStrExt;
@@ -14,22 +14,24 @@ use wire::path::as_path;
 
 use super::StagedWorkspace;
 use crate::host::directory::WORK_PLACE;
-use crate::plan::copy_paths::CopyPaths;
-use crate::plan::places::{in_place_directories, moves_files, own_roots, place_in_workspace};
+use crate::plan::files::copy::{CopyPaths, moves_files};
+use crate::plan::places::{in_place_directories, own_roots, place_in_workspace};
 use crate::plan::workspace::TreeBytes;
 use crate::stage::input_file::{InputFile, input_path, part_of};
 
-impl CopyPaths<'_> {
-    /// Moves the inputs that a job without a workspace has for absolute paths into the copy.
-    pub(crate) fn place_plain_inputs(&self, inputs: &mut [InputFile]) {
-        for input in inputs {
-            let path = input.path.strip_prefix(ROOT_PATH);
-            if let Some(place) = path.and_then(|path| self.place_of(path)) {
-                input.path = input_path(&place);
-            }
+/// Moves the inputs that a job without a workspace has for absolute paths into its copy, if it runs
+/// in one.
+pub(crate) fn place_plain_inputs(spec: &JobSpec, inputs: &mut [InputFile]) {
+    let paths = CopyPaths::new(spec, None);
+    for input in inputs {
+        let path = input.path.strip_prefix(ROOT_PATH);
+        if let Some(place) = path.and_then(|path| paths.place_of(as_path(path))) {
+            input.path = input_path(&place);
         }
     }
+}
 
+impl CopyPaths<'_> {
     /// Builds the plain tree of a directory's stored entries.
     fn tree_of(&self, workspace: &Workspace<TreeBytes>, top: &WorkspaceNode) -> Vec<u8> {
         workspace.to_tree(top, &mut |path, node, is_stored| {
@@ -73,7 +75,9 @@ impl StagedWorkspace {
     /// The copies of a row's file or directory that only its own chunk gets. If the path is a
     /// symlink, both the symlink and its target become a copy.
     pub(crate) fn row_copies(&self, spec: &JobSpec, path: &Path) -> Vec<InputFile> {
-        let stored = self.find_stored(path).ok();
+        let stored = moves_files(spec)
+            .then(|| self.stored().find(path))
+            .flatten();
         let Some((node, at)) = stored.filter(|(_, at)| self.rows_layer == Some(at.layer)) else {
             return Vec::new();
         };
@@ -121,7 +125,7 @@ fn symlink_layer(path: &Path) -> Tree<TreeBytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::copy_paths::tests::a_spec;
+    use crate::plan::files::copy::tests::a_spec;
 
     #[test]
     fn a_shared_directory_becomes_a_symlink() {

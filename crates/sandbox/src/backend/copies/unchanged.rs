@@ -5,23 +5,20 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::area::{Area, joined};
-use super::check_time;
-use super::leftover::{WorkArea, is_same_file};
-use crate::copy_mode::stamp::Stamps;
-use crate::protocol::pack::{PackOrder, WorkspaceAreas};
+use crate::area::{Area, WorkArea, check_time, is_same_file, joined};
 use crate::protocol::relocation::Relocation;
+use crate::stamps::Stamps;
 
-/// Returns the workspace paths that were deleted. `work` has no inputs after a worker restart.
-/// `inner` is the path of `work` in the directory of the copies.
-pub(super) fn unlist_unchanged(
+/// See `Changes::select`. `inner` is the `copy_path` of `work`, which has no inputs after a restart
+/// of the worker.
+pub(super) fn unlist(
     work: &mut WorkArea,
     inner: &Path,
     stamps: &Stamps,
-    order: &PackOrder,
+    relocation: Option<&Relocation>,
+    directory: Option<&Path>,
 ) -> Vec<PathBuf> {
     let WorkArea { changes, inputs } = work;
     // Reading a disposable area would change the modes in it.
@@ -32,8 +29,8 @@ pub(super) fn unlist_unchanged(
         inputs: inputs.as_ref(),
         inner,
         stamps,
-        relocation: order.relocation.as_ref(),
-        directory: order.workspace.as_ref().and_then(WorkspaceAreas::directory),
+        relocation,
+        directory,
         unchanged: BTreeSet::new(),
         deleted: Vec::new(),
     };
@@ -87,7 +84,7 @@ impl Search<'_> {
     fn visit(&mut self, path: &[u8]) -> io::Result<bool> {
         let found = self.work.metadata(path)?;
         let copy = self.copy_path(path);
-        let has_stamp = self.stamps.vouch_for(copy.as_os_str().as_bytes(), &found);
+        let has_stamp = self.stamps.vouch_for(&copy, &found);
 
         match self.inputs {
             _ if found.is_dir() && self.is_working_directory(path) => Ok(false),

@@ -1,27 +1,27 @@
-//! The overlay that shows inputs in a working directory, and stores the changes in the slot.
+//! Mounts overlays, and tests whether they work on a machine.
 
 use std::ffi::CString;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use rustix::mount::{UnmountFlags, mount, unmount};
+use rustix::mount::mount;
 use rustix::process::geteuid;
 
 use crate::linux::namespace::{enter_mount_namespace, enter_user_namespace, is_root_of_machine};
 use crate::linux::path::{PRIVATE, descriptor_path, failed, open_path};
 
 /// The directories of an overlay.
-pub(crate) struct Overlay {
+pub(super) struct Layers {
     /// The read-only layers, topmost first.
-    pub(crate) lower: Vec<PathBuf>,
-    pub(crate) upper: PathBuf,
+    pub(super) lower: Vec<PathBuf>,
+    pub(super) upper: PathBuf,
     /// The kernel's work directory. It must be on the same file system as `upper`.
-    pub(crate) work: PathBuf,
+    pub(super) work: PathBuf,
 }
 
-impl Overlay {
-    pub(crate) fn mount(&self, at: &Path) -> io::Result<()> {
+impl Layers {
+    pub(super) fn mount(&self, at: &Path) -> io::Result<()> {
         self.clear_mark()?;
 
         // A path that contains a comma or a colon cannot be used in a mount option.
@@ -61,11 +61,6 @@ impl Overlay {
     }
 }
 
-/// Unmounts the overlay at `StartProgram::machine_overlay`, if there is one.
-pub fn remove_overlay(workspace: &Path) {
-    while unmount(workspace, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
-}
-
 /// Mounts an overlay in an empty directory, and changes its files as programs do. Some file systems
 /// allow the mount, and fail later.
 ///
@@ -77,7 +72,7 @@ pub fn try_in(directory: &Path) -> io::Result<()> {
     enter_mount_namespace()?;
 
     let lower = directory.join("lower");
-    let overlay = Overlay {
+    let overlay = Layers {
         lower: vec![lower.clone()],
         upper: directory.join("upper"),
         work: directory.join("work"),

@@ -1,36 +1,29 @@
 //! Makes the working directory, and the rest of the workspace, match the inputs. The copier
 //! (`process/copying.rs`) does this before a run.
 //!
-//! It replaces the overlay in copy mode, and on machines where overlays do not work. The directory
-//! may be empty, or as the job's previous chunk left it. A file whose stamp (`copy_mode/stamp.rs`)
-//! is unchanged is kept, so a large input is copied once per slot. Everything else is deleted, and
-//! copied again if it is an input. The kernel makes a reflink instead of a copy if the file system
-//! supports it.
-
-pub(crate) mod stamp;
+//! The directory may be empty, or as the job's previous chunk left it. A file whose stamp
+//! (`stamps.rs`) is unchanged is kept, so a large input is copied once per slot. Everything else is
+//! deleted, and copied again if it is an input. The kernel makes a reflink instead of a copy if the
+//! file system supports it.
 
 use std::collections::BTreeMap;
-use std::ffi::CStr;
 use std::ffi::OsString;
 use std::fs::{self, File, FileType, Metadata, Permissions};
 use std::io::{self, ErrorKind, Read, Seek, Write};
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use node::remove::{metadata, remove_tree, set_directory_mode};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, llistxattr, lremovexattr, utimensat};
 use rustix::process::{fchdir, getegid};
-use wire::path::as_path;
 
-use crate::linux::path::{descriptor_path, is_directory, open_path};
+use crate::linux::path::{descriptor_path, is_directory};
+use crate::protocol::files::CopyOrder;
 use crate::protocol::paths::WORKSPACE;
 use crate::protocol::relocation::Relocation;
-use crate::protocol::start::CopyOrder;
 use crate::protocol::{MESSAGE_SIZE_MAX, StartError};
-use crate::rootfs::Sandbox;
-use stamp::{Stamps, open_stamps};
+use crate::stamps::Stamps;
 
 /// The working directory, and a name beside it, relative to the slot's `zg`.
 const WORK: &str = "work";
@@ -40,42 +33,10 @@ const WORK_MODE: u32 = 0o755;
 /// The kernel's limit for the names of a file's extended attributes, in bytes.
 const ATTRIBUTE_NAMES_SIZE_MAX: usize = 64 * 1024;
 
-/// The descriptors that the slot process opens for the copier.
-pub(crate) struct CopyFiles {
-    /// The directory that programs see as `/zg`.
-    pub(crate) slot: OwnedFd,
-    /// The input directory that corresponds to `slot`.
-    pub(crate) inputs: OwnedFd,
-    pub(crate) stamps: File,
-}
-
-impl CopyFiles {
-    /// Opens the files that the copier starts with. Removes the mounts of the last run first,
-    /// because the copier may replace their directories.
-    pub(crate) fn open(sandbox: &mut Sandbox, inputs: &CStr) -> io::Result<Self> {
-        sandbox.unmount_all()?;
-
-        let inputs = sandbox.host_path(inputs);
-        Ok(Self {
-            slot: open_path(&sandbox.slot_path("zg"))?,
-            inputs: open_path(as_path(inputs.to_bytes()))?,
-            stamps: open_stamps(sandbox)?,
-        })
-    }
-
-    pub(crate) fn descriptors(&self) -> [RawFd; 3] {
-        [
-            self.slot.as_raw_fd(),
-            self.inputs.as_raw_fd(),
-            self.stamps.as_raw_fd(),
-        ]
-    }
-}
-
 /// A file that could not be copied.
 #[derive(Debug)]
-pub(crate) struct CopyError {
-    /// As in `CopyOrder::renewed`.
+pub(super) struct CopyError {
+    /// See `copy_path`.
     path: PathBuf,
     source: io::Error,
 }
@@ -88,7 +49,7 @@ impl CopyError {
         }
     }
 
-    pub(crate) fn to_start_error(&self) -> StartError {
+    pub(super) fn to_start_error(&self) -> StartError {
         let mut path = self.path.display().to_string();
         path.truncate(path.floor_char_boundary(MESSAGE_SIZE_MAX / 2));
         StartError {
@@ -98,19 +59,24 @@ impl CopyError {
     }
 }
 
-pub(crate) fn copy_inputs(order: &CopyOrder, files: &CopyFiles) -> Result<(), CopyError> {
+/// Makes the directories in `slot` match those in `inputs`, and writes their stamps to `file`.
+pub(super) fn copy_inputs(
+    order: &CopyOrder,
+    slot: &OwnedFd,
+    inputs: &OwnedFd,
+    file: &File,
+) -> Result<(), CopyError> {
     let root = Path::new("");
-    fchdir(&files.slot)
+    fchdir(slot)
         .map_err(io::Error::from)
         .map_err(CopyError::at(root))?;
 
-    let renewed = order.renewed.iter().map(|path| as_path(path.as_bytes()));
     let mut mirror = Mirror {
-        inputs: descriptor_path(&files.inputs).into(),
+        inputs: descriptor_path(inputs).into(),
         slot: ".".into(),
-        renewed: renewed.collect(),
+        renewed: &order.renewed,
         relocation: order.relocation.as_ref(),
-        old: Stamps::read(&files.stamps),
+        old: Stamps::read(file),
         new: Stamps::default(),
     };
     mirror.restore_directory(root)?;
@@ -125,17 +91,17 @@ pub(crate) fn copy_inputs(order: &CopyOrder, files: &CopyFiles) -> Result<(), Co
     let mut stamps = mirror.new;
     stamps
         .keep_reliable(Path::new(PROBE))
-        .and_then(|()| stamps.write(&files.stamps))
+        .and_then(|()| stamps.write(file))
         .map_err(CopyError::at(root))
 }
 
 /// Makes the directories in `slot` match the directories in `inputs`. Its methods take paths in the
-/// format of `CopyOrder::renewed`.
+/// form of `copy_path`.
 struct Mirror<'a> {
     inputs: PathBuf,
     slot: PathBuf,
     /// See `CopyOrder::renewed`.
-    renewed: Vec<&'a Path>,
+    renewed: &'a [PathBuf],
     relocation: Option<&'a Relocation>,
     /// The stamps from before the previous run.
     old: Stamps,
@@ -203,7 +169,7 @@ impl Mirror<'_> {
             found = fs::symlink_metadata(&copy)?;
         }
 
-        self.new.insert(path.as_os_str().as_bytes(), &found);
+        self.new.insert(path, &found);
         Ok(())
     }
 
@@ -219,7 +185,7 @@ impl Mirror<'_> {
             }
         };
 
-        self.new.insert(path.as_os_str().as_bytes(), &found);
+        self.new.insert(path, &found);
         Ok(())
     }
 
@@ -265,7 +231,7 @@ impl Mirror<'_> {
             .renewed
             .iter()
             .any(|renewed| path.starts_with(renewed) || renewed.starts_with(path));
-        !is_renewed && self.old.vouch_for(path.as_os_str().as_bytes(), copy)
+        !is_renewed && self.old.vouch_for(path, copy)
     }
 
     fn input_of(&self, path: &Path) -> PathBuf {
@@ -361,7 +327,7 @@ mod tests {
             let mut mirror = Mirror {
                 inputs: self.dir.path().join("inputs"),
                 slot: self.dir.path().to_owned(),
-                renewed: renewed.iter().map(Path::new).collect(),
+                renewed: &renewed.iter().map(PathBuf::from).collect::<Vec<_>>(),
                 relocation: None,
                 old: std::mem::take(&mut self.stamps),
                 new: Stamps::default(),

@@ -19,9 +19,6 @@ use std::time::{Duration, SystemTime};
 
 use bilrost::{Message, OwnedMessage};
 
-use crate::protocol::paths::STAMPS;
-use crate::rootfs::Sandbox;
-
 /// The wait for the next tick of the file system's clock. It covers the kernel's slowest timer.
 const TICK_PAUSE: Duration = Duration::from_millis(1);
 const TICK_PAUSES_MAX: u32 = 20;
@@ -44,8 +41,8 @@ impl Stamp {
     }
 }
 
-/// The stamps of files in a slot. The keys are paths in the format of `CopyOrder::renewed` for
-/// copies, and the names of the outputs for a checkpoint.
+/// The stamps of files in a slot. The keys are the `copy_path` of copies, and the
+/// names of the outputs for a checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Message)]
 pub struct Stamps {
     #[bilrost(tag(1), encoding(map<plainbytes, general>))]
@@ -66,7 +63,8 @@ impl Stamps {
         file.set_len(bytes.len() as u64)
     }
 
-    pub(crate) fn insert(&mut self, path: &[u8], file: &Metadata) {
+    pub(crate) fn insert(&mut self, path: &Path, file: &Metadata) {
+        let path = path.as_os_str().as_encoded_bytes();
         self.by_path.insert(path.to_vec(), Stamp::of(file));
     }
 
@@ -76,8 +74,8 @@ impl Stamps {
     }
 
     /// True if the file at this path has not changed since it got its stamp.
-    pub(crate) fn vouch_for(&self, path: &[u8], file: &Metadata) -> bool {
-        self.by_path.get(path) == Some(&Stamp::of(file))
+    pub(crate) fn vouch_for(&self, path: &Path, file: &Metadata) -> bool {
+        self.by_path.get(path.as_os_str().as_encoded_bytes()) == Some(&Stamp::of(file))
     }
 
     /// Removes the stamps that a later change might not alter. `probe` is an unused path on the
@@ -114,13 +112,6 @@ impl Stamps {
         self.by_path.retain(|_, stamp| stamp.changed < now);
         Ok(())
     }
-}
-
-/// Opens the file with the stamps of a slot, and creates it if necessary.
-pub(crate) fn open_stamps(sandbox: &Sandbox) -> io::Result<File> {
-    let mut options = File::options();
-    options.read(true).write(true).create(true).truncate(false);
-    options.open(sandbox.slot_path(STAMPS))
 }
 
 /// False if a process may have the file open for writing. Such a process can write through a
@@ -172,7 +163,7 @@ mod tests {
             fs::write(&path, "old").expect("written");
             let copied = fs::metadata(&path).expect("it exists");
             let mut stamps = Stamps::default();
-            stamps.insert(b"file", &copied);
+            stamps.insert(Path::new("file"), &copied);
             let probe = dir.path().join("probe");
             stamps.keep_reliable(&probe).expect("we own it");
 
@@ -181,7 +172,7 @@ mod tests {
             file.set_modified(copied.modified().expect("it has one"))
                 .expect("we own it");
 
-            assert!(!stamps.vouch_for(b"file", &file.metadata().expect("it is open")));
+            assert!(!stamps.vouch_for(Path::new("file"), &file.metadata().expect("it is open")));
         }
     }
 
@@ -191,7 +182,7 @@ mod tests {
         let file = tempfile::tempfile_in(&dir).expect("a file");
         file.write_all_at(&[0], 0).expect("written");
         let mut stamps = Stamps::default();
-        stamps.insert(b"file", &file.metadata().expect("it is open"));
+        stamps.insert(Path::new("file"), &file.metadata().expect("it is open"));
         let probe = dir.path().join("probe");
         stamps.keep_reliable(&probe).expect("we own it");
 
@@ -204,6 +195,6 @@ mod tests {
             byte.write_volatile(byte.read_volatile() + 1);
         }
 
-        assert!(!stamps.vouch_for(b"file", &file.metadata().expect("it is open")));
+        assert!(!stamps.vouch_for(Path::new("file"), &file.metadata().expect("it is open")));
     }
 }

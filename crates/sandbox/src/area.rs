@@ -8,44 +8,57 @@
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, Permissions};
-use std::io;
+use std::io::{self, BufRead, BufReader};
+use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use job::TMP_DIRECTORIES;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat2, unlinkat};
 use rustix::io::Errno;
+use rustix::process::Signal;
+use wire::limit::MIB;
 
-use super::check_time;
 use crate::linux::path::descriptor_path;
 use crate::protocol::paths::{SLOT, WORKSPACE};
 
 /// Pause before a file is opened again while another process holds a lease on it.
 const LEASE_PAUSE: Duration = Duration::from_millis(10);
 
+/// Makes the packer stop reading and report the remaining files as omitted. This is not SIGTERM,
+/// which a batch system sends to all processes at once.
+pub(crate) const STOP: Signal = Signal::XCPU;
+
 const BENEATH: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS);
 
-pub(super) struct Area {
+pub(crate) struct Area {
     directory: OwnedFd,
     /// True if the directory belongs to the run alone and the run has ended. The packer may then
     /// modify the directory's contents.
-    pub(super) is_disposable: bool,
+    pub(crate) is_disposable: bool,
     symlinks: SymlinkScope,
     /// Paths that no listing contains: the copies of inputs that are unchanged.
-    pub(super) unlisted: BTreeSet<Vec<u8>>,
+    pub(crate) unlisted: BTreeSet<Vec<u8>>,
     /// The name of the area itself among the results. All names in the area begin with this prefix.
-    pub(super) prefix: Vec<u8>,
+    pub(crate) prefix: Vec<u8>,
     /// For a part of a workspace, its path on the user's machine.
-    pub(super) origin: Option<PathBuf>,
+    pub(crate) origin: Option<PathBuf>,
     /// A path at which this process sees the area as the program did, together with its inputs.
-    pub(super) merged: Option<PathBuf>,
+    pub(crate) merged: Option<PathBuf>,
+}
+
+/// An area in which a program has changed its inputs.
+pub(crate) struct WorkArea {
+    pub(crate) changes: Area,
+    /// The inputs that the area started with, under the same names.
+    pub(crate) inputs: Option<Area>,
 }
 
 /// How the symlinks of an area are resolved.
-pub(super) enum SymlinkScope {
+pub(crate) enum SymlinkScope {
     /// From the root directory, in which the area has the path `area`. `project_dirs` are the other
     /// paths of `/zg/work`, and `roots` are the workspace's root paths.
     Sandbox {
@@ -63,7 +76,7 @@ pub(super) enum SymlinkScope {
 }
 
 impl Area {
-    pub(super) fn new(directory: OwnedFd, is_disposable: bool, symlinks: SymlinkScope) -> Self {
+    pub(crate) fn new(directory: OwnedFd, is_disposable: bool, symlinks: SymlinkScope) -> Self {
         if is_disposable {
             allow(&directory, 0o700);
         }
@@ -79,25 +92,25 @@ impl Area {
     }
 
     /// The path of a name in the area's directory.
-    pub(super) fn inner<'a>(&self, name: &'a [u8]) -> &'a Path {
+    pub(crate) fn inner<'a>(&self, name: &'a [u8]) -> &'a Path {
         let inner = name.strip_prefix(&self.prefix[..]).unwrap_or(name);
         path(inner.strip_prefix(b"/").unwrap_or(inner))
     }
 
     /// The path of a name on the user's machine, if the area is part of a workspace.
-    pub(super) fn origin_of(&self, name: &[u8]) -> Option<PathBuf> {
+    pub(crate) fn origin_of(&self, name: &[u8]) -> Option<PathBuf> {
         let joined = self.origin.as_ref()?.join(self.inner(name));
         Some(joined.components().collect())
     }
 
     /// The path at which this process sees a name as the program did, if there is one.
-    pub(super) fn seen(&self, name: &[u8]) -> Option<PathBuf> {
+    pub(crate) fn seen(&self, name: &[u8]) -> Option<PathBuf> {
         Some(self.merged.as_ref()?.join(self.inner(name)))
     }
 
     /// Makes the target of a symlink relative if it names the slot by its path on this machine,
     /// which a later attempt does not have.
-    pub(super) fn portable_target(&self, symlink: &[u8], target: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn portable_target(&self, symlink: &[u8], target: Vec<u8>) -> Vec<u8> {
         let SymlinkScope::Beneath { base, area, .. } = &self.symlinks else {
             return target;
         };
@@ -113,7 +126,7 @@ impl Area {
     }
 
     /// True if a path returned by `resolve` is in the job's workspace.
-    pub(super) fn is_in_workspace(&self, real: &Path) -> bool {
+    pub(crate) fn is_in_workspace(&self, real: &Path) -> bool {
         let slot = match &self.symlinks {
             SymlinkScope::Sandbox { .. } => Some(SLOT.into()),
             SymlinkScope::Beneath { base, .. } => real_path(base),
@@ -133,16 +146,16 @@ impl Area {
         )
     }
 
-    pub(super) fn metadata(&self, name: &[u8]) -> io::Result<Metadata> {
+    pub(crate) fn metadata(&self, name: &[u8]) -> io::Result<Metadata> {
         self.find(name)?.metadata()
     }
 
-    pub(super) fn symlink_target(&self, name: &[u8]) -> io::Result<Vec<u8>> {
+    pub(crate) fn symlink_target(&self, name: &[u8]) -> io::Result<Vec<u8>> {
         Ok(rustix::fs::readlinkat(self.find(name)?, c"", Vec::new())?.into_bytes())
     }
 
     /// Lists the names in a directory, in arbitrary order.
-    pub(super) fn names(
+    pub(crate) fn names(
         &self,
         name: &[u8],
     ) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>>> {
@@ -162,7 +175,7 @@ impl Area {
     }
 
     /// Opens a regular file for reading.
-    pub(super) fn open_file(&self, name: &[u8]) -> io::Result<File> {
+    pub(crate) fn open_file(&self, name: &[u8]) -> io::Result<File> {
         open_regular(|flags| self.open_allowed(name, flags, 0o400))
     }
 
@@ -178,14 +191,14 @@ impl Area {
     }
 
     /// Deletes a file. Only for a disposable area.
-    pub(super) fn remove_file(&self, name: &[u8]) -> io::Result<()> {
+    pub(crate) fn remove_file(&self, name: &[u8]) -> io::Result<()> {
         let parent = self.find(parent_of(name))?;
         let last = path(name).file_name().expect("a file has a name");
         Ok(unlinkat(parent, last, AtFlags::empty())?)
     }
 
     /// The path of the area, in the terms of [`Area::resolve`].
-    pub(super) fn real_path(&self) -> Option<PathBuf> {
+    pub(crate) fn real_path(&self) -> Option<PathBuf> {
         self.path_of(&self.open_linked(b"", b".", OFlags::PATH).ok()?)
     }
 
@@ -229,7 +242,7 @@ impl Area {
 
     /// Returns the real path and the metadata of a symlink's target. If the target is itself a
     /// symlink, it is followed only if `follows` is set.
-    pub(super) fn resolve(
+    pub(crate) fn resolve(
         &self,
         symlink: &[u8],
         target: &[u8],
@@ -246,7 +259,7 @@ impl Area {
 
     /// Opens the regular file that a symlink points to, if it still has the path that `resolve`
     /// returned.
-    pub(super) fn open_target(
+    pub(crate) fn open_target(
         &self,
         symlink: &[u8],
         target: &[u8],
@@ -264,7 +277,7 @@ impl Area {
     }
 
     /// True if a file with this real path disappears with the run, or is in the area itself.
-    pub(super) fn is_of_run(&self, real: &Path) -> bool {
+    pub(crate) fn is_of_run(&self, real: &Path) -> bool {
         match &self.symlinks {
             SymlinkScope::Sandbox { .. } => {
                 real.starts_with(SLOT) || self.real_path().is_some_and(|own| real.starts_with(own))
@@ -275,7 +288,7 @@ impl Area {
 
     /// True if a symlink's target is deleted when the run ends. `real` is the path that `resolve`
     /// returned.
-    pub(super) fn is_fleeting(&self, target: &[u8], real: Option<&Path>) -> bool {
+    pub(crate) fn is_fleeting(&self, target: &[u8], real: Option<&Path>) -> bool {
         let is_private = |path: &Path| {
             [SLOT, "/tmp", "/var/tmp", "/dev/shm"]
                 .iter()
@@ -323,8 +336,53 @@ impl Area {
     }
 }
 
+/// True if the file has the content, mode and time of its input.
+pub(crate) fn is_same_file(work: &Area, inputs: &Area, name: &[u8]) -> io::Result<bool> {
+    let describe = |area: &Area| {
+        area.metadata(name)
+            .map(|it| (it.mode(), it.len(), it.mtime(), it.mtime_nsec()))
+    };
+    if describe(inputs)? != describe(work)? {
+        return Ok(false);
+    }
+
+    let open = |area: &Area| {
+        area.open_file(name)
+            .map(|file| BufReader::with_capacity(MIB, file))
+    };
+    let mut left = open(work)?;
+    let mut input = open(inputs)?;
+    loop {
+        check_time()?;
+        let one = left.fill_buf()?;
+        let other = input.fill_buf()?;
+        let length = one.len().min(other.len());
+        if length == 0 || one[..length] != other[..length] {
+            return Ok(one.is_empty() && other.is_empty());
+        }
+        left.consume(length);
+        input.consume(length);
+    }
+}
+
+/// Fails once the packer has received [`STOP`]. Like all signals in a slot process, that signal is
+/// blocked and stays pending.
+pub(crate) fn check_time() -> io::Result<()> {
+    let mut pending = MaybeUninit::uninit();
+    // SAFETY: `sigpending` initialises the set.
+    let is_stopped = unsafe {
+        libc::sigpending(pending.as_mut_ptr());
+        libc::sigismember(pending.as_ptr(), STOP.as_raw()) == 1
+    };
+    if is_stopped {
+        Err(io::Error::other("there was no time left to read it"))
+    } else {
+        Ok(())
+    }
+}
+
 /// Opens a directory beneath another one, without following symlinks.
-pub(super) fn open_directory(base: &OwnedFd, name: &Path) -> io::Result<OwnedFd> {
+pub(crate) fn open_directory(base: &OwnedFd, name: &Path) -> io::Result<OwnedFd> {
     Ok(open(
         base,
         &Path::new(".").join(name),
@@ -336,7 +394,7 @@ pub(super) fn open_directory(base: &OwnedFd, name: &Path) -> io::Result<OwnedFd>
 
 /// Opens a directory as the program would, but does not follow the magic symlinks to the open files
 /// of processes.
-pub(super) fn open_directory_of_machine(name: &Path) -> io::Result<OwnedFd> {
+pub(crate) fn open_directory_of_machine(name: &Path) -> io::Result<OwnedFd> {
     Ok(open(
         CWD,
         name,
@@ -372,7 +430,7 @@ fn open_regular(open: impl FnOnce(OFlags) -> io::Result<File>) -> io::Result<Fil
 
 /// Gives the owner of a file or directory these permissions. If that fails, so does the access that
 /// follows.
-pub(super) fn allow(file: &(impl AsFd + AsRawFd), bits: u32) {
+pub(crate) fn allow(file: &(impl AsFd + AsRawFd), bits: u32) {
     if let Ok(found) = fstat(file)
         && !FileType::from_raw_mode(found.st_mode).is_symlink()
         && found.st_mode & bits != bits
@@ -386,7 +444,7 @@ fn real_path(file: &impl AsRawFd) -> Option<PathBuf> {
     fs::read_link(descriptor_path(file)).ok()
 }
 
-pub(super) fn path(name: &[u8]) -> &Path {
+pub(crate) fn path(name: &[u8]) -> &Path {
     Path::new(if name.is_empty() {
         OsStr::new(".")
     } else {
@@ -394,11 +452,11 @@ pub(super) fn path(name: &[u8]) -> &Path {
     })
 }
 
-pub(super) fn parent_of(name: &[u8]) -> &[u8] {
+pub(crate) fn parent_of(name: &[u8]) -> &[u8] {
     &name[..name.iter().rposition(|byte| *byte == b'/').unwrap_or(0)]
 }
 
-pub(super) fn joined(directory: &[u8], name: &[u8]) -> Vec<u8> {
+pub(crate) fn joined(directory: &[u8], name: &[u8]) -> Vec<u8> {
     if directory.is_empty() {
         name.to_vec()
     } else {

@@ -7,21 +7,71 @@
 //! that lies in a root, or names a copied file, leads into the copy. All other paths are the
 //! worker's own.
 
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use job::without_dots;
+use job::{is_in_tmp, without_dots};
 use sandbox::relocation::{MovedPath, Relocation};
-use sandbox::{WORKSPACE, c_path};
+use sandbox::{CopyOrder, Mount, Source, WorkspaceAreas, copy_path};
 use wire::EntryKind;
 use wire::job::{JobMount, JobSpec, MountKind, Project, WORK_DIRECTORY};
 use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 
-use super::places::{
-    in_place_directories, in_place_directory_of, moves_files, place_in_workspace, project_place,
+use super::{Layout, areas_of};
+use crate::plan::places::{
+    in_place_directories, in_place_directory_of, place_in_workspace, project_place,
 };
-use super::workspace::StoredWorkspace;
+use crate::plan::planner::Planner;
+use crate::plan::workspace::StoredWorkspace;
+
+/// True if the job's files are at other paths than on the user's computer. An image has the project
+/// directory at `WORK_DIRECTORY` in both modes.
+pub(crate) fn moves_files(spec: &JobSpec) -> bool {
+    let project = &spec.project;
+    let has_paths =
+        project.workspace.is_some() || project.project_dir.is_some() || !project.mounts.is_empty();
+    project.is_copy && has_paths && spec.inputs.image.is_none()
+}
+
+#[derive(Debug)]
+pub(super) struct Moved;
+
+impl Layout for Moved {
+    /// Only the shared directories that the sandbox's `/tmp` would hide.
+    fn mounts(&self, planner: &Planner<'_>) -> Vec<Mount> {
+        let workspace = planner.spec.project.workspace.iter();
+        let paths =
+            workspace.flat_map(|workspace| workspace.shared.iter().chain(&workspace.in_place));
+        paths
+            .map(|path| as_path(path))
+            .filter(|path| is_in_tmp(path))
+            .map(|path| Mount::new(path, Source::OptionalHost, path))
+            .collect()
+    }
+
+    /// The files of rows may be in the mirror even without a workspace.
+    fn areas(&self, planner: &Planner<'_>) -> Option<WorkspaceAreas> {
+        let workspace = planner.spec.project.workspace.as_ref();
+        Some(areas_of(
+            planner,
+            workspace.unwrap_or(&JobWorkspace::default()),
+        ))
+    }
+
+    fn keeps_paths(&self) -> bool {
+        false
+    }
+}
+
+/// Turns the slot's earlier copy of the job's inputs, if there is one, into the copy of this run.
+pub(super) fn order(planner: &Planner<'_>) -> CopyOrder {
+    CopyOrder {
+        renewed: [planner.staged.own_paths, planner.slot.earlier_paths].concat(),
+        relocation: planner.paths.relocation(&planner.zg),
+    }
+}
 
 /// Translates paths of the user's computer to paths in the copy. The default translates nothing.
 #[derive(Default)]
@@ -29,7 +79,7 @@ pub(crate) struct CopyPaths<'a> {
     /// Directories, each with its place relative to `/zg`; `None` = it is the worker's own. The
     /// deepest match applies, and the last of equal ones.
     directories: Vec<(&'a Path, Option<PathBuf>)>,
-    /// In the form of `CopyOrder::renewed`.
+    /// See `copy_path`.
     environments: Vec<PathBuf>,
     workspace: Option<StoredWorkspace<'a>>,
 }
@@ -88,43 +138,42 @@ impl<'a> CopyPaths<'a> {
         match mount.kind {
             MountKind::ProjectDir => return,
             MountKind::ChunkFiles => {}
-            MountKind::Prefix => self.environments.push(match place.strip_prefix(WORKSPACE) {
-                Ok(inner) => Path::new("/").join(inner),
-                Err(_) => place.iter().skip(1).collect(),
-            }),
+            MountKind::Prefix => self.environments.push(copy_path(&place)),
         }
         self.directories.push((path, Some(place)));
     }
 
     /// Adjusts an argument or the value of an environment variable: a path or a list of paths,
     /// which may follow `--option=`. `zg` is the slot's directory as the program sees it.
-    pub(super) fn adjust_word(&self, word: &[u8], zg: &Path) -> Vec<u8> {
+    pub(in crate::plan) fn adjust_word(&self, word: &[u8], zg: &Path) -> Vec<u8> {
         let equals = word.iter().position(|byte| *byte == b'=');
         let start = equals.filter(|_| word.starts_with(b"-"));
         let (option, value) = word.split_at(start.map_or(0, |at| at + 1));
 
         let parts = value.split(|byte| *byte == b':');
-        let parts: Vec<_> = parts.map(|part| self.adjust_path(part, zg)).collect();
-        [option, &parts.join(&b':')].concat()
+        let parts = parts.map(|part| self.adjust_path(as_path(part), zg).into_os_string());
+        let value = parts.collect::<Vec<_>>().join(OsStr::new(":"));
+        [option, value.as_bytes()].concat()
     }
 
     /// Adjusts a single path.
-    pub(super) fn adjust_path(&self, path: &[u8], zg: &Path) -> Vec<u8> {
+    pub(in crate::plan) fn adjust_path(&self, path: &Path, zg: &Path) -> PathBuf {
         match self.place_of(path) {
-            Some(place) => zg.join(place).into_os_string().into_encoded_bytes(),
-            None => path.to_vec(),
+            Some(place) => zg.join(place),
+            None => path.to_owned(),
         }
     }
 
     /// The place of a path relative to `/zg`; `None` if the path does not lead into the copy.
-    pub(crate) fn place_of(&self, path: &[u8]) -> Option<PathBuf> {
+    pub(crate) fn place_of(&self, path: &Path) -> Option<PathBuf> {
         // The rest is kept byte by byte, because a final `/` or `/.` matters to `cp` and `rsync`.
+        let bytes = path.as_os_str().as_bytes();
         let matches = self.directories.iter().filter_map(|(directory, place)| {
-            let rest = path.strip_prefix(directory.as_os_str().as_bytes())?;
+            let rest = bytes.strip_prefix(directory.as_os_str().as_bytes())?;
             matches!(rest, [] | [b'/', ..]).then_some((place, rest))
         });
         let Some((place, rest)) = matches.rev().min_by_key(|(_, rest)| rest.len()) else {
-            return self.place_of_file(as_path(path));
+            return self.place_of_file(path);
         };
 
         let place = place.as_ref()?.as_os_str().as_bytes();
@@ -142,19 +191,17 @@ impl<'a> CopyPaths<'a> {
     }
 
     /// Returns the order to adapt the environments; `None` if no file has moved.
-    pub(super) fn relocation(&self, zg: &Path) -> Option<Relocation> {
-        let checked = |path: &Path| c_path(path).expect("the path was checked");
-
+    fn relocation(&self, zg: &Path) -> Option<Relocation> {
         let mut moved = Vec::new();
         for (from, place) in &self.directories {
-            let to = place.as_ref().map(|place| zg.join(place));
+            let from = from.to_path_buf();
             moved.push(MovedPath {
-                from: checked(from),
-                to: checked(to.as_deref().unwrap_or(from)),
+                to: place.as_ref().map_or(from.clone(), |place| zg.join(place)),
+                from,
             });
         }
 
-        let environments = self.environments.iter().map(|it| checked(it)).collect();
+        let environments = self.environments.clone();
         (!moved.is_empty()).then_some(Relocation {
             moved,
             environments,
@@ -170,7 +217,7 @@ impl<'a> CopyPaths<'a> {
 
         let directory = symlink.parent().expect("a symlink has a directory");
         let absolute = without_dots(&directory.join(target));
-        match self.place_of(absolute.as_os_str().as_bytes()) {
+        match self.place_of(&absolute) {
             None if target.is_relative() => absolute,
             None => target.to_owned(),
             Some(place) if target.is_relative() && place == place_in_workspace(&absolute) => {

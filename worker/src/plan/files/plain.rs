@@ -1,0 +1,44 @@
+//! A job without a workspace has only its inputs, which a sandbox mounts at their original paths.
+
+use std::path::Path;
+
+use sandbox::{Mount, Source, WorkspaceAreas};
+use wire::job::{MountKind, ROOT_PATH, WORK_DIRECTORY};
+use wire::path::as_path;
+
+use super::Layout;
+use crate::plan::planner::Planner;
+
+#[derive(Debug)]
+pub(super) struct Plain;
+
+impl Layout for Plain {
+    fn mounts(&self, planner: &Planner<'_>) -> Vec<Mount> {
+        let project = &planner.spec.project;
+        let directory = &planner.host.directory;
+
+        let mut mounts = Vec::new();
+        for mount in &project.mounts {
+            let files = match mount.kind {
+                MountKind::ProjectDir => continue,
+                MountKind::ChunkFiles => planner.chunk.own_files(directory),
+                MountKind::Prefix => planner.chunk.job_files(directory),
+            };
+            let at = match project.inner_path(mount) {
+                Some(inner) => Path::new(WORK_DIRECTORY).join(inner),
+                None => mount.path().to_owned(),
+            };
+            let input = [ROOT_PATH, &mount.path].concat();
+            mounts.push(Mount::new(at, Source::Inputs(files), as_path(&input)).read_only());
+        }
+
+        for project_dir in project.project_dir_paths() {
+            mounts.push(Mount::new(project_dir, Source::Slot, "work"));
+        }
+        mounts
+    }
+
+    fn areas(&self, _: &Planner<'_>) -> Option<WorkspaceAreas> {
+        None
+    }
+}
