@@ -37,7 +37,7 @@ def pytest_addoption(parser):
     parser.addoption(
         "--record",
         action="store_true",
-        help="with -m real_slurm: write Slurm's answers to tests/slurm/*.cases",
+        help="rewrite the answers in tests/slurm/*.cases and tests/project/submissions.txt",
     )
     parser.addoption(
         "--seed",
