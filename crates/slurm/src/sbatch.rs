@@ -8,8 +8,8 @@ use clap::ArgMatches;
 use client::report::Failure;
 use client::request::{ProgramBytes, Text};
 use client::{Connection, JobRequest, Submitted};
-use submit::draft::{self, Defaults};
 use submit::local::script;
+use submit::{Caller, draft};
 use terminal::context::CommandResult;
 use terminal::job::survive_outages;
 use terminal::output::{eprint, print};
@@ -100,7 +100,8 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let draft = draft::prepare(
         &mut connection,
         request,
-        Defaults::Slurm,
+        None,
+        Caller::Slurm,
         &context.zg.output,
     )?
     .graph

@@ -1,58 +1,48 @@
-//! Builds jobs from requests that refer to things on this machine. It replaces paths, environment
-//! variables, local times and `last` with stored files and plain values, lets the client library
-//! build the job, and then uploads the missing files.
+//! Builds jobs from requests that refer to things on this computer. Each job passes these steps:
 //!
-//! This order ensures that mistakes are found before the first byte is uploaded.
+//! 1. **Complete** the request with its rows, and with what it inherits (`complete.rs`). No later
+//!    step changes the request.
+//! 2. **Observe** this computer and the cluster (`observe.rs`).
+//! 3. **Choose** how the job gets its files (`crate::mode`). This is pure.
+//! 4. **Select** the files (`crate::select`), and hash them.
+//! 5. **Build** the job's definition (`build.rs`). This is pure.
+//!
+//! Then the missing files of all jobs are uploaded (`upload.rs`). This order ensures that mistakes
+//! are found before the first byte is uploaded.
 
+mod build;
+mod complete;
 pub mod graph_file;
 mod inputs;
-mod rows;
+mod observe;
 mod upload;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use client::report::{Failure, Notes};
-use client::request::{Begin, Referents, StoredSource, Text};
+use client::request::{Referents, StoredSource, Text};
 use client::{
-    Connection, GraphDraft, JobDraft, JobRequest, LoadedTable, ResultDirectories, SentFiles,
-    Staged, Submitted, stage_reader,
+    Connection, GraphDraft, JobDraft, JobRequest, LoadedTable, SentFiles, Staged, Submitted,
+    stage_reader,
 };
 use content::Source;
-use job::{ObjectList, TemplateNames, is_url, split_template, without_dots};
-use wire::path::as_path;
-use wire::workspace::LAYERS_PATH;
+use job::{ObjectList, without_dots};
 use wire::{FileAddress, limit};
 
-use crate::environment;
+use crate::environment::consent;
 use crate::local::program::Program;
-use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url, script};
-use crate::plan::{self, Here, LocalOptions};
-use crate::resume::{self, EarlierJob, FINGERPRINTS_PATH, Fingerprints};
-use crate::table::LocalRows;
-use crate::url::{Import, check_destination};
+use crate::local::script;
+use crate::mode::{Caller, Mode, Submission, has_project_dir};
+use crate::resume::{self, FINGERPRINTS_PATH, Fingerprints};
+use crate::select::{ObservedJob, Selection, select};
+use crate::surroundings::Here;
+use crate::url::Import;
 use crate::workspace::sharing::Sharing;
-use crate::workspace::{UserRules, computer_id};
-pub use inputs::with_followed_chunks;
-
-/// The files and environment variables that a job gets by default.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Defaults {
-    /// A workspace and the environment variables of this shell, unless the job is paid or
-    /// redundant.
-    Workspace,
-    /// Like `Workspace`, for a job that the user waits for, so that little has to be uploaded in
-    /// advance.
-    AttendedWorkspace,
-    /// Like `AttendedWorkspace`, for a job whose programs use the current files of this computer.
-    /// The caller must serve them (`workspace::live`).
-    LiveWorkspace,
-    Nothing,
-    /// Like `Nothing`, and the job neither inherits the rows of another job nor has to match them.
-    Slurm,
-}
+use build::Additions;
+pub use complete::with_followed_chunks;
 
 /// Jobs whose files are stored.
 pub struct PreparedJobs {
@@ -88,12 +78,12 @@ pub struct ResultTarget {
 }
 
 /// Builds jobs that are submitted together.
-pub struct DraftBuilder<'a> {
+struct DraftBuilder<'a> {
     connection: &'a mut Connection,
     notes: &'a dyn Notes,
-    defaults: Defaults,
+    caller: Caller,
     /// The jobs that have been added so far.
-    pub prepared: PreparedJobs,
+    prepared: PreparedJobs,
     referents: Referents,
     /// The programs, images and standard inputs that were read so far.
     files: BTreeMap<PathBuf, Staged>,
@@ -103,8 +93,6 @@ pub struct DraftBuilder<'a> {
     tables: Vec<(Source, Staged)>,
     /// The content of this process's standard input, if a job needs it.
     stdin: Option<(Source, Staged)>,
-    /// The job that each job resumes, if any. Empty without `--resume`.
-    earlier: Vec<Option<EarlierJob>>,
     /// For each job, the workspace paths of the local files that `--input` names for all chunks.
     named: Vec<Vec<PathBuf>>,
     /// What the workers have in common with this computer, once a job has needed it.
@@ -115,16 +103,17 @@ pub struct DraftBuilder<'a> {
     objects: ObjectList,
 }
 
-/// Builds the job of a request, and stores its files.
+/// Builds the job of a request, and stores its files. `resume` is the value of `--resume`.
 pub fn prepare(
     connection: &mut Connection,
     request: JobRequest,
-    defaults: Defaults,
+    resume: Option<&str>,
+    caller: Caller,
     notes: &dyn Notes,
 ) -> Result<PreparedJobs, Failure> {
-    let mut builder = DraftBuilder::new(connection, defaults, notes);
+    let mut builder = DraftBuilder::new(connection, caller, notes);
     builder.add(with_script_options(request, notes)?)?;
-    builder.finish()
+    builder.finish(resume)
 }
 
 /// Checks the program of a request. If it is a local script, adds the options in its `#ZG` lines.
@@ -155,16 +144,6 @@ pub fn with_script_options(request: JobRequest, notes: &dyn Notes) -> Result<Job
     Ok(request.over(&script::flags(&path, &head)?)?)
 }
 
-/// True if a stored tree is the working directory or a layer, as in the printed definition of a
-/// job.
-fn has_project_dir(request: &JobRequest) -> bool {
-    request
-        .input
-        .iter()
-        .filter_map(StoredSource::parse)
-        .any(|source| source.path.is_empty() || source.path.starts_with(LAYERS_PATH))
-}
-
 fn check_command_size(command: &[Text]) -> Result<(), Failure> {
     let size: usize = command.iter().map(|word| word.0.len() + 1).sum();
     if size > limit::ARGUMENTS_SIZE_MAX {
@@ -179,45 +158,21 @@ fn check_command_size(command: &[Text]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Replaces relative paths on the workers' machines, and local times.
-fn replace_local_values(
-    request: &mut JobRequest,
-    here: &Path,
-    names: &TemplateNames<'_>,
-) -> Result<(), Failure> {
-    for path in [&mut request.cwd, &mut request.stdout, &mut request.stderr]
-        .into_iter()
-        .flatten()
-    {
-        if path.0.is_empty() {
-            return Err(Failure::usage(
-                "the path of --cwd, --stdout or --stderr is empty",
-            ));
-        }
-        refuse_url(path.as_path(), TO_WRITE)?;
-        *path = Text(absolute_pattern(here, path.as_path(), names));
-    }
-    request.submit_dir.get_or_insert(here.into());
-    request.begin = request.begin.map(Begin::without_local_time).transpose()?;
-    Ok(())
-}
-
 impl<'a> DraftBuilder<'a> {
-    pub fn new(connection: &'a mut Connection, defaults: Defaults, notes: &'a dyn Notes) -> Self {
+    fn new(connection: &'a mut Connection, caller: Caller, notes: &'a dyn Notes) -> Self {
         Self {
             connection,
             notes,
-            defaults,
+            caller,
             prepared: PreparedJobs::default(),
             referents: Referents {
-                ignores_rows: defaults == Defaults::Slurm,
+                ignores_rows: caller == Caller::Slurm,
                 ..Referents::default()
             },
             files: BTreeMap::new(),
             trees: Vec::new(),
             tables: Vec::new(),
             stdin: None,
-            earlier: Vec::new(),
             named: Vec::new(),
             sharing: None,
             imports: Vec::new(),
@@ -227,93 +182,106 @@ impl<'a> DraftBuilder<'a> {
 
     /// Adds a job, which may depend on those added earlier. The request has passed
     /// `with_script_options`.
-    pub fn add(&mut self, request: JobRequest) -> Result<(), Failure> {
+    fn add(&mut self, request: JobRequest) -> Result<(), Failure> {
         let here = Here::find()?;
-        let request = with_followed_chunks(request);
-        let mut request = self.connection.completed(request, &mut self.referents)?;
-        let rows = self.read_table(&mut request)?;
-        inputs::spell_out_replace(&mut request, &rows.names());
-        let imported = self.import_urls(&mut request, &rows)?;
-        self.take_target(&mut request, &rows.table)?;
+        let (request, rows) = self.complete(request)?;
+        let submission = Submission::of(&request, self.caller);
 
-        let is_paid = request.protocol.is_some()
-            || request.researcher.is_some()
-            || request.redundancy.is_some();
-        // A printed definition already has its directory, and everything else that it needs.
-        let is_final =
-            request.submit_dir.is_some() || request.places.is_some() || has_project_dir(&request);
-        let has_defaults = !matches!(self.defaults, Defaults::Nothing | Defaults::Slurm)
-            && !is_paid
-            && !is_final
-            && !request.noop;
-        environment::settle_variables(&mut request, &rows.names())?;
-        if !is_final && !request.slurm {
-            environment::add_limits(&mut request);
-        }
-        replace_local_values(&mut request, &here.path, &rows.names())?;
-
-        let has_local_files = !request.input.is_empty() || !rows.file_columns.is_empty();
-        if self.sharing.is_none() && !is_final && (has_defaults || has_local_files) {
-            self.sharing = Some(Sharing::detect(self.connection)?);
-        }
-
-        let cluster = self.connection.cluster().clone();
-        let is_live = self.defaults == Defaults::LiveWorkspace;
-        if is_live && is_paid {
-            let note = "zg: a paid job gets only its inputs, not your live files";
-            self.notes.warn(note);
-        }
-        let is_attended = is_live || self.defaults == Defaults::AttendedWorkspace;
-        let earlier_projects = if is_attended && request.is_cached() && !here.is_in_repository() {
-            self.connection.earlier_projects(&request)?
-        } else {
-            Vec::new()
+        let seen = self.observe(&request, submission, &rows, here)?;
+        let mode = Mode::choose(&request, self.caller, submission, &seen.surroundings)?;
+        let job = ObservedJob {
+            request: &request,
+            rows: &rows,
+            environment: &seen.environment,
+            inputs: &seen.inputs,
+            surroundings: &seen.surroundings,
+            mode: &mode,
         };
-        let mut options = LocalOptions {
+
+        let mut selection = select(job, self.notes)?;
+        let additions = self.additions(job, &mut selection)?;
+        let definition = build::definition(job, seen.options, &selection, additions);
+
+        let mut draft = self.connection.draft(&definition, &mut self.referents)?;
+        draft.spec.inputs.has_live_files = mode.has_live_files(&request, &selection.project);
+        self.add_fingerprints(&mut draft, job, &selection)?;
+
+        let position = self.prepared.graph.jobs.len();
+        self.prepared
+            .gets
+            .extend(seen.target.map(|to| (position, to)));
+        self.prepared.graph.jobs.push(draft);
+        self.prepared.tables.push(rows.table);
+        Ok(())
+    }
+
+    /// Acts on a selection: explains it, asks about environment variables, lists the URLs of the
+    /// rows, and hashes the trees, which it takes out of the selection.
+    fn additions(
+        &mut self,
+        job: ObservedJob<'_>,
+        selection: &mut Selection,
+    ) -> Result<Additions, Failure> {
+        let ObservedJob {
+            request,
+            surroundings,
+            mode,
+            ..
+        } = job;
+        if let Some(record) = &selection.record {
+            record.save()?;
+        }
+
+        let project = &selection.project;
+        let mut notes = selection.notes.clone();
+        match mode.live_warning(request, project) {
+            Some(warning) => self.notes.warn(&format!("zg: {warning}")),
+            None => {
+                notes.extend(mode.copy_note(request, surroundings, project, &selection.left_out))
+            }
+        }
+
+        let mut additions = Additions {
+            environment: job.environment.clone(),
             inputs: Vec::new(),
-            chunk_inputs: Vec::new(),
-            chunk_stdin: None,
-            stored: Vec::new(),
-            on_workers: Vec::new(),
-            imported,
-            built: self.take_built_software(&mut request)?,
-            has_defaults,
-            is_attended,
-            // A file that is not stored cannot be compared with what an earlier run has read.
-            stores_little: is_attended && !request.is_cached(),
-            earlier_projects,
-            is_live,
-            rules: UserRules::of_cluster(&cluster.dir)?,
-            sharing: self.sharing.clone().unwrap_or_default(),
-            computer: computer_id(&cluster),
+            stores: request.stores.clone(),
         };
-        self.replace_inputs(&mut request, &rows, &mut options)?;
-        options.chunk_stdin = request.stdin.take_if(|word| {
-            is_url(&word.0) || rows.names().is_in(&word.0) && !is_stdin(word.as_path())
-        });
-        if let Some(word) = &mut request.stdin
-            && let Some(path) = rows.names().unescape(&word.0)
-        {
-            word.0 = path;
+        if let Some(inheritance) = mode.inheritance(surroundings, project) {
+            let environment = &mut additions.environment;
+            let offered = environment.offered(inheritance, selection.is_program_unknown);
+            let consent = consent::decide(self.connection, self.notes, &offered)?;
+            environment.add_defaults(offered, &consent, inheritance, &job.rows.names());
+            notes.extend(consent.note);
         }
-        self.replace_single_files(&mut request)?;
+        self.add_objects(job, &selection.urls, &mut additions)?;
+        additions
+            .inputs
+            .extend(self.stage_trees(request, selection)?);
 
-        let mut plan = plan::plan(&mut request, &rows, &options, &here, self.notes)?;
-        if let Some(inheritance) = plan.inheritance {
-            let names = rows.names();
-            let note = environment::add_defaults(
-                self.connection,
-                self.notes,
-                &mut request,
-                &names,
-                inheritance,
-            )?;
-            plan.notes.extend(note);
+        for note in notes {
+            let line = format!("zg: {note}");
+            if !self.prepared.notes.contains(&line) {
+                self.prepared.notes.push(line);
+            }
         }
-        let mut compared = resume::files_in_cells(&rows, &here.path)?;
+        Ok(additions)
+    }
+
+    /// Records the files and URLs of single rows, and the inputs that no layer describes, so that
+    /// `--resume` can tell which have changed.
+    fn add_fingerprints(
+        &mut self,
+        draft: &mut JobDraft,
+        job: ObservedJob<'_>,
+        selection: &Selection,
+    ) -> Result<(), Failure> {
+        let here = &job.surroundings.here.path;
+        let mut compared = resume::files_in_cells(job.rows, here)?;
+        compared.extend(selection.in_place.iter().map(|path| path.0.clone()));
+
         let mut named = Vec::new();
-        for input in &options.inputs {
-            let typed = here.path.join(&input.path);
+        for input in &job.inputs.local {
+            let typed = here.join(&input.path);
             match input.path.canonicalize().ok().filter(|_| input.is_unplaced) {
                 Some(real) if real == without_dots(&typed) => named.push(real),
                 // A symlink may lead elsewhere next time, so its path gets a fingerprint.
@@ -321,65 +289,15 @@ impl<'a> DraftBuilder<'a> {
                     compared.insert(typed.as_os_str().as_bytes().to_vec());
                     named.extend([typed, real]);
                 }
-                None => named.push(here.path.join(&input.to)),
+                None => named.push(here.join(&input.to)),
             }
         }
         self.named.push(named);
-        compared.extend(plan.in_place.iter().map(|path| path.0.clone()));
-        self.add_objects(&mut request, &plan.urls)?;
-        let has_live_files = plan.has_live_files;
-        self.add_plan(&mut request, plan)?;
 
-        let mut draft = self.connection.draft(&request, &mut self.referents)?;
-        draft.spec.inputs.has_live_files = has_live_files;
-        self.add_fingerprints(&mut draft, &rows, compared)?;
-        self.prepared.graph.jobs.push(draft);
-        self.prepared.tables.push(rows.table);
-        Ok(())
-    }
-
-    /// Moves `get` and `merge` from a request to the prepared jobs.
-    fn take_target(
-        &mut self,
-        request: &mut JobRequest,
-        table: &LoadedTable,
-    ) -> Result<(), Failure> {
-        let is_merged = std::mem::take(&mut request.merge);
-        let to = match request.get.take() {
-            Some(to) => to,
-            None if is_merged => return Err(Failure::usage("`merge` needs `get`")),
-            None => return Ok(()),
-        };
-
-        let (prefix, _) = split_template(&to.0, &table.table);
-        if is_url(&to.0) {
-            request.destination = Some(check_destination(&to)?.to_owned());
-        } else if request.is_cached() && !prefix.is_empty() {
-            // Otherwise a program that lists its directory would miss the cache once the results
-            // have been downloaded there.
-            let directory = as_path(prefix);
-            ResultDirectories::make(directory).map_err(|error| Failure::io(directory, &error))?;
-        }
-
-        let position = self.prepared.graph.jobs.len();
-        self.prepared
-            .gets
-            .insert(position, ResultTarget { to, is_merged });
-        Ok(())
-    }
-
-    /// Records the files and URLs of single rows and the paths in `named`, so that `--resume` can
-    /// tell which have changed.
-    fn add_fingerprints(
-        &mut self,
-        draft: &mut JobDraft,
-        rows: &LocalRows,
-        named: BTreeSet<Vec<u8>>,
-    ) -> Result<(), Failure> {
         if draft.spec.input_at(FINGERPRINTS_PATH).is_some() {
             return Ok(());
         }
-        if named.is_empty() && draft.spec.project.chunk_inputs.is_empty() {
+        if compared.is_empty() && draft.spec.project.chunk_inputs.is_empty() {
             return Ok(());
         }
 
@@ -388,7 +306,7 @@ impl<'a> DraftBuilder<'a> {
             let found = trees.find(|tree| tree.staged().file == draft.inputs[position]);
             Ok(found.map(|tree| tree.tree().clone()))
         })?;
-        let fingerprints = Fingerprints::find(rows, named, &files, &self.objects)?;
+        let fingerprints = Fingerprints::find(job.rows, compared, &files, &self.objects)?;
 
         let (content, staged) = stage_reader(&fingerprints.encode()[..])?;
         draft.add_input(staged, FINGERPRINTS_PATH.into());
@@ -396,18 +314,16 @@ impl<'a> DraftBuilder<'a> {
         Ok(())
     }
 
-    /// Lets the jobs that were added take over results of the job or graph that `word` selects. An
-    /// empty `word` selects the newest matching one.
-    pub fn resume(&mut self, word: &str) -> Result<(), Failure> {
+    /// Stores the files of the jobs, submits their imports, and returns the jobs. They take over
+    /// results of the job or graph that `resume` selects. An empty word selects the newest matching
+    /// one.
+    fn finish(mut self, resume: Option<&str>) -> Result<PreparedJobs, Failure> {
         let graph = &self.prepared.graph;
-        self.earlier = resume::find_earlier(self.connection, self.notes, word, graph)?;
-        Ok(())
-    }
-
-    /// Stores the files of the jobs, submits their imports, and returns the jobs.
-    pub fn finish(mut self) -> Result<PreparedJobs, Failure> {
-        let jobs = &self.prepared.graph.jobs;
-        for warning in self.connection.check_machine_names(jobs)? {
+        let earlier = match resume {
+            Some(word) => resume::find_earlier(self.connection, self.notes, word, graph)?,
+            None => Vec::new(),
+        };
+        for warning in self.connection.check_machine_names(&graph.jobs)? {
             self.notes.warn(&warning);
         }
 
@@ -415,7 +331,7 @@ impl<'a> DraftBuilder<'a> {
         self.prepared.graph.resumed = resume::decide(
             self.connection,
             self.notes,
-            self.earlier,
+            earlier,
             &mut self.prepared.graph.jobs,
             &self.prepared.tables,
             &self.named,

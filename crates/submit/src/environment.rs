@@ -9,14 +9,15 @@ use std::env;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use client::report::{Failure, Notes};
-use client::request::{Text, Umask, Variable};
-use client::{Connection, JobRequest};
+use client::JobRequest;
+use client::report::Failure;
+use client::request::{InheritedRequest, Text, Umask, Variable};
 use job::TemplateNames;
 use job::environment_variables::{POOL_VARIABLES, is_of_worker};
 
 use crate::local::{stack_limit, umask};
 use crate::workspace::git;
+use consent::Consent;
 
 /// Names that describe this session or machine. `*` at the end matches any text. These are
 /// omitted without a note, so each is an exact name, or a prefix that belongs to one program.
@@ -67,123 +68,224 @@ pub fn is_own_variable(name: &str) -> bool {
         || ["_", "OLDPWD", "PWD", "SHLVL", "TMPDIR"].contains(&name)
 }
 
-/// Resolves the values of all environment variables of a request. Only values that were typed
-/// may have placeholders.
-pub fn settle_variables(
-    request: &mut JobRequest,
-    names: &TemplateNames<'_>,
-) -> Result<(), Failure> {
-    let mut prefixes: Vec<Vec<u8>> = std::mem::take(&mut request.env_all)
-        .then(Vec::new)
-        .into_iter()
-        .collect();
-    for variable in std::mem::take(&mut request.env) {
-        match (&variable.value, variable.name.0.strip_suffix(b"*")) {
-            (None, Some(prefix)) => prefixes.push(prefix.to_vec()),
-            (None, None) if !variable.name.0.is_empty() => copy(request, variable.name, names)?,
-            _ => request.env.push(variable),
-        }
+/// Environment variables with their values.
+type Values = Vec<(OsString, OsString)>;
+
+/// What a job can use of this computer's files, which decides the variables that are valid for it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Inheritance {
+    Workspace,
+    /// It has no workspace, but sees the user's home.
+    Home,
+    NoHome,
+}
+
+/// The environment of one job.
+#[derive(Clone)]
+pub(crate) struct Environment {
+    /// See `JobRequest::env`. Each variable that has a name has a value.
+    pub variables: Vec<Variable>,
+    pub inherited: Option<InheritedRequest>,
+    /// See `JobRequest::secret`.
+    secrets: Vec<String>,
+    /// The variables of the shell that submits the job.
+    shell: Values,
+}
+
+impl Environment {
+    /// Resolves the values of the environment variables that a request names. Only values that were
+    /// typed may have placeholders.
+    pub(crate) fn of(request: &JobRequest, names: &TemplateNames<'_>) -> Result<Self, Failure> {
+        Self::in_shell(env::vars_os().collect(), request, names)
     }
 
-    for prefix in prefixes {
-        let is_meant = |name: &OsStr| {
-            name.as_encoded_bytes().starts_with(&prefix)
-                && !is_own_variable(&name.to_string_lossy())
+    pub(crate) fn in_shell(
+        shell: Values,
+        request: &JobRequest,
+        names: &TemplateNames<'_>,
+    ) -> Result<Self, Failure> {
+        let mut environment = Self {
+            variables: Vec::new(),
+            inherited: request.inherited.clone(),
+            secrets: request.secret.clone(),
+            shell,
         };
-        let matching: Vec<_> = env::vars_os().filter(|(name, _)| is_meant(name)).collect();
+
+        let mut prefixes = Vec::from_iter(request.env_all.then_some(&b""[..]));
+        for variable in &request.env {
+            match (&variable.value, variable.name.0.strip_suffix(b"*")) {
+                (None, Some(prefix)) => prefixes.push(prefix),
+                (None, None) if !variable.name.0.is_empty() => {
+                    environment.copy(&variable.name, names)?;
+                }
+                _ => environment.variables.push(variable.clone()),
+            }
+        }
+        for prefix in prefixes {
+            environment.copy_matching(prefix, names)?;
+        }
+        Ok(environment)
+    }
+
+    fn copy(&mut self, name: &Text, names: &TemplateNames<'_>) -> Result<(), Failure> {
+        let Some(value) = value_in(&self.shell, name.as_os_str()) else {
+            let message = format!("--env {name}: the environment variable is not set");
+            return Err(Failure::usage(message).hint("Set it, or use --env NAME=VALUE"));
+        };
+        self.inherit(Variable::literal(name.clone(), value.to_owned(), names));
+        Ok(())
+    }
+
+    fn copy_matching(&mut self, prefix: &[u8], names: &TemplateNames<'_>) -> Result<(), Failure> {
+        let mut matching = self.shell.clone();
+        matching.retain(|(name, _)| {
+            name.as_encoded_bytes().starts_with(prefix) && !is_own_variable(&name.to_string_lossy())
+        });
         if matching.is_empty() {
-            let message = format!(
-                "--env '{}*': no such environment variable is set",
-                Text(prefix)
-            );
+            let prefix = Text(prefix.to_vec());
+            let message = format!("--env '{prefix}*': no such environment variable is set");
             return Err(Failure::usage(message).hint("Set one, or use --env NAME=VALUE"));
         }
+
         for (name, value) in matching {
-            add(request, names, name, value);
+            self.add(names, name, value);
+        }
+        Ok(())
+    }
+
+    /// The value that the job sets for a variable, or else the value in the shell.
+    pub(crate) fn value(&self, name: &str) -> Option<&OsStr> {
+        let own = self.own_value(name).map(Text::as_os_str);
+        own.or_else(|| value_in(&self.shell, name.as_ref()))
+    }
+
+    /// The value that the job sets for a variable.
+    pub(crate) fn own_value(&self, name: &str) -> Option<&Text> {
+        let mut variables = self.variables.iter();
+        let last = variables.rfind(|variable| variable.name.0 == name.as_bytes());
+        last?.value.as_ref()
+    }
+
+    /// Adds the umask and the stack limit of this process, as the job's defaults.
+    pub(crate) fn add_limits(&mut self) {
+        let inherited = self.inherited.get_or_insert_default();
+        inherited.umask = Some(Umask(umask()));
+        inherited.stack_limit = Some(stack_limit());
+    }
+
+    /// The variables of the shell that the job gets by default, unless the user withholds them. If
+    /// the program was not found locally, the worker's own `PATH` has to find it.
+    pub(crate) fn offered(&self, inheritance: Inheritance, is_program_unknown: bool) -> Values {
+        let mut variables = portable_variables(&self.shell);
+        variables.retain(|(name, _)| {
+            let is_true_only_here = inheritance == Inheritance::NoHome
+                && matches_any(&OF_USER, &name.to_string_lossy())
+                || is_program_unknown && name == "PATH";
+            !is_true_only_here && !self.has(&name.into())
+        });
+        variables
+    }
+
+    /// Adds the `offered` variables that the user does not withhold, and those that `zg` sets.
+    pub(crate) fn add_defaults(
+        &mut self,
+        offered: Values,
+        consent: &Consent,
+        inheritance: Inheritance,
+        names: &TemplateNames<'_>,
+    ) {
+        self.inherited.get_or_insert_default().only_on = consent.only_on.clone();
+        for (name, value) in offered {
+            if !consent.withheld.contains(&*name.to_string_lossy()) {
+                self.add(names, name, value);
+            }
+        }
+
+        // Set the value that an unset `LANG` implies here, so that the worker's own settings do not
+        // apply.
+        self.add(names, "LANG", "C");
+        let zone = Path::new("/etc/localtime").read_link().unwrap_or_default();
+        if let Some((_, zone)) = zone.to_string_lossy().split_once("zoneinfo/") {
+            self.add(names, "TZ", zone);
+        }
+        if inheritance == Inheritance::Workspace {
+            self.add_git_settings(names);
         }
     }
-    Ok(())
-}
 
-/// Gives a request the value that an environment variable has in this process.
-fn copy(request: &mut JobRequest, name: Text, names: &TemplateNames<'_>) -> Result<(), Failure> {
-    let Some(value) = env::var_os(name.as_os_str()) else {
-        let message = format!("--env {name}: the environment variable is not set");
-        return Err(Failure::usage(message).hint("Set it, or use --env NAME=VALUE"));
-    };
-    request.inherit(Variable::literal(name, value, names));
-    Ok(())
-}
+    /// Makes git trust its index, and keeps it from rewriting the index.
+    fn add_git_settings(&mut self, names: &TemplateNames<'_>) {
+        const COUNT: &str = "GIT_CONFIG_COUNT";
+        let own = self
+            .own_value(COUNT)
+            .and_then(|count| count.to_string().parse().ok());
+        self.variables
+            .retain(|variable| variable.name.0 != COUNT.as_bytes());
 
-/// Gives a request the umask and the stack limit of this process, as its defaults.
-pub(crate) fn add_limits(request: &mut JobRequest) {
-    let inherited = request.inherited.get_or_insert_default();
-    inherited.umask = Some(Umask(umask()));
-    inherited.stack_limit = Some(stack_limit());
-}
+        // git refuses to run if one of the user's settings was not sent.
+        let is_sent = |at: &usize| {
+            ["KEY", "VALUE"]
+                .iter()
+                .all(|part| self.has(&format!("GIT_CONFIG_{part}_{at}").into()))
+        };
+        let mut count = (0..own.unwrap_or(0)).take_while(is_sent).count();
+        for (key, value) in git::SETTINGS {
+            for (part, text) in [("KEY", key), ("VALUE", value)] {
+                self.inherit(format!("GIT_CONFIG_{part}_{count}={text}").into());
+            }
+            count += 1;
+        }
 
-/// What a job can use of this shell.
-#[derive(Clone, Copy)]
-pub struct Inheritance {
-    pub has_workspace: bool,
-    pub has_home: bool,
-    /// True if the program was not found locally, so that the worker's own `PATH` has to find it.
-    pub is_program_unknown: bool,
-}
+        self.add(names, COUNT, count.to_string());
+        self.add(names, "GIT_OPTIONAL_LOCKS", "0");
+    }
 
-/// The variables of this shell that do not describe this machine.
-fn portable_variables() -> Vec<(OsString, OsString)> {
-    env::vars_os()
-        .filter(|(name, value)| !is_of_machine(&name.to_string_lossy(), value))
-        .collect()
-}
+    /// True if the job sets this environment variable, or has a secret of this name.
+    fn has(&self, name: &Text) -> bool {
+        self.variables.iter().any(|variable| variable.name == *name)
+            || self
+                .secrets
+                .iter()
+                .any(|secret| secret.as_bytes() == name.0)
+    }
 
-/// Adds the environment variables that are sent by default. Returns a note about withheld ones.
-pub(crate) fn add_defaults(
-    connection: &mut Connection,
-    notes: &dyn Notes,
-    request: &mut JobRequest,
-    names: &TemplateNames<'_>,
-    inheritance: Inheritance,
-) -> Result<Option<String>, Failure> {
-    let mut variables = portable_variables();
-    variables.retain(|(name, _)| {
-        let is_true_only_here = !inheritance.has_home
-            && matches_any(&OF_USER, &name.to_string_lossy())
-            || inheritance.is_program_unknown && name == "PATH";
-        !is_true_only_here && !has(request, &name.into())
-    });
-
-    let consent = consent::decide(connection, notes, &variables)?;
-    request.inherited.get_or_insert_default().only_on = consent.only_on;
-    for (name, value) in variables {
-        if !consent.withheld.contains(&*name.to_string_lossy()) {
-            add(request, names, name, value);
+    /// Inherits an environment variable, unless the job already has it.
+    fn add(&mut self, names: &TemplateNames<'_>, name: impl Into<Text>, value: impl Into<Text>) {
+        let name = name.into();
+        if !self.has(&name) {
+            self.inherit(Variable::literal(name, value, names));
         }
     }
 
-    // Set the value that an unset `LANG` implies here, so that the worker's own settings do not
-    // apply.
-    add(request, names, "LANG", "C");
-    let zone = Path::new("/etc/localtime").read_link().unwrap_or_default();
-    if let Some((_, zone)) = zone.to_string_lossy().split_once("zoneinfo/") {
-        add(request, names, "TZ", zone);
+    /// Sets an environment variable whose value comes from the shell.
+    pub(crate) fn inherit(&mut self, variable: Variable) {
+        let inherited = self.inherited.get_or_insert_default();
+        inherited.env.insert(variable.name.clone());
+        self.variables.push(variable);
     }
-    if inheritance.has_workspace {
-        add_git_settings(request, names);
-    }
-    Ok(consent.note)
+}
+
+fn value_in<'a>(shell: &'a Values, wanted: &OsStr) -> Option<&'a OsStr> {
+    let (_, value) = shell.iter().find(|(name, _)| name == wanted)?;
+    Some(value)
+}
+
+/// The variables of a shell that do not describe its machine.
+fn portable_variables(shell: &Values) -> Values {
+    let mut variables = shell.clone();
+    variables.retain(|(name, value)| !is_of_machine(shell, &name.to_string_lossy(), value));
+    variables
 }
 
 /// Returns true if jobs inherit a variable of this name only with `--env`, whatever its value.
 pub fn is_never_inherited(name: &str) -> bool {
-    is_of_machine(name, OsStr::new(""))
+    is_of_machine(&env::vars_os().collect(), name, OsStr::new(""))
 }
 
-fn is_of_machine(name: &str, value: &OsStr) -> bool {
-    let is_of_batch_job = OF_BATCH_JOB
-        .iter()
-        .any(|(mark, patterns)| matches_any(patterns, name) && env::var_os(mark).is_some());
+fn is_of_machine(shell: &Values, name: &str, value: &OsStr) -> bool {
+    let is_of_batch_job = OF_BATCH_JOB.iter().any(|(mark, patterns)| {
+        matches_any(patterns, name) && value_in(shell, mark.as_ref()).is_some()
+    });
 
     is_own_variable(name)
         || is_of_batch_job
@@ -194,49 +296,7 @@ fn is_of_machine(name: &str, value: &OsStr) -> bool {
 }
 
 fn matches_any(patterns: &[&str], name: &str) -> bool {
-    patterns.iter().any(|it| job::matches_name(it, name))
-}
-
-/// Makes git trust its index, and keeps it from rewriting the index.
-fn add_git_settings(request: &mut JobRequest, names: &TemplateNames<'_>) {
-    const COUNT: &str = "GIT_CONFIG_COUNT";
-    let own = request.env.iter().rfind(|it| it.name.0 == COUNT.as_bytes());
-    let own = own.and_then(|it| it.value.as_ref()?.to_string().parse().ok());
-    request.env.retain(|it| it.name.0 != COUNT.as_bytes());
-
-    // git refuses to run if one of the user's settings was not sent.
-    let is_sent = |at: &usize| {
-        ["KEY", "VALUE"]
-            .iter()
-            .all(|part| has(request, &format!("GIT_CONFIG_{part}_{at}").into()))
-    };
-    let mut count = (0..own.unwrap_or(0)).take_while(is_sent).count();
-    for (key, value) in git::SETTINGS {
-        for (part, text) in [("KEY", key), ("VALUE", value)] {
-            request.inherit(format!("GIT_CONFIG_{part}_{count}={text}").into());
-        }
-        count += 1;
-    }
-
-    add(request, names, COUNT, count.to_string());
-    add(request, names, "GIT_OPTIONAL_LOCKS", "0");
-}
-
-/// True if the request sets this environment variable, or has a secret of this name.
-fn has(request: &JobRequest, name: &Text) -> bool {
-    request.env.iter().any(|variable| variable.name == *name)
-        || request.secret.iter().any(|it| it.as_bytes() == name.0)
-}
-
-/// Lets a request inherit an environment variable, unless the request already sets it.
-fn add(
-    request: &mut JobRequest,
-    names: &TemplateNames<'_>,
-    name: impl Into<Text>,
-    value: impl Into<Text>,
-) {
-    let name = name.into();
-    if !has(request, &name) {
-        request.inherit(Variable::literal(name, value, names));
-    }
+    patterns
+        .iter()
+        .any(|pattern| job::matches_name(pattern, name))
 }

@@ -7,8 +7,13 @@ pub mod download;
 pub mod draft;
 pub mod environment;
 pub mod local;
-pub mod plan;
+mod mode;
 mod resume;
+mod select;
+mod surroundings;
 pub mod table;
 pub mod url;
 pub mod workspace;
+
+pub use mode::Caller;
+pub use select::row_with_paths;

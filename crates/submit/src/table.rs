@@ -55,16 +55,17 @@ pub trait RemoteRows {
 }
 
 impl LocalRows {
-    /// Reads the sources of a request's table, and replaces them by their rows. Then checks its
-    /// placeholders.
+    /// Reads the sources of a request's table, and checks its placeholders. Also returns the request
+    /// with the rows in place of their sources, and with placeholders in the case of their columns.
     pub fn read(
-        request: &mut JobRequest,
+        request: &JobRequest,
         remote: &mut dyn RemoteRows,
         notes: &dyn Notes,
-    ) -> Result<Self, Failure> {
+    ) -> Result<(JobRequest, Self), Failure> {
         check_stdin(request)?;
         let used = request.used_columns();
 
+        let mut request = request.clone();
         let mut table = LoadedTable::default();
         let mut file_columns = Vec::new();
         let mut url_columns = Vec::new();
@@ -120,8 +121,13 @@ impl LocalRows {
             replace: request.replace.clone(),
         };
         // A misspelled placeholder is the likelier cause of a doubt, so it is reported first.
-        rows.check_placeholders(request, notes)?;
-        doubts.into_iter().next().map_or(Ok(rows), Err)
+        if request.is_typed() {
+            request.check_name()?;
+            request.settle_placeholders(&rows.table)?;
+            rows.warn_of_parallel(&request, notes);
+        }
+        rows.check_paths(&request)?;
+        doubts.into_iter().next().map_or(Ok((request, rows)), Err)
     }
 
     pub fn names(&self) -> TemplateNames<'_> {

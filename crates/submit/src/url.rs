@@ -24,7 +24,7 @@ use wire::limit::NAME_SIZE_MAX;
 use wire::query::ListSecrets;
 use wire::{ChunkState, ErrorCode, FileAddress, JobId, OutputStream};
 
-use crate::environment;
+use crate::environment::Environment;
 
 mod aws;
 mod import;
@@ -57,24 +57,15 @@ struct ListedObject {
     size: Option<u64>,
 }
 
-/// Adds `STORE_VARIABLES`, unless the request sets them.
-pub fn add_store_variables(request: &mut JobRequest) {
-    let table = request.table.to_table().unwrap_or_default();
-    let names = TemplateNames {
-        columns: table.columns(),
-        replace: None,
-    };
-
+/// Adds `STORE_VARIABLES`, unless the job sets them.
+pub(crate) fn add_store_variables(environment: &mut Environment, names: &TemplateNames<'_>) {
     for name in STORE_VARIABLES {
-        let is_set = request
-            .env
-            .iter()
-            .any(|variable| variable.name.0 == name.as_bytes());
+        let is_set = environment.own_value(name).is_some();
         // Transfers have no workspace, so they cannot read certificates such as conda's.
         let is_usable =
             |value: &OsString| !name.starts_with("SSL_") || is_of_system(value.as_ref());
         if let Some(value) = std::env::var_os(name).filter(|value| !is_set && is_usable(value)) {
-            request.inherit(Variable::literal(name, value, &names));
+            environment.inherit(Variable::literal(name, value, names));
         }
     }
 }
@@ -133,52 +124,40 @@ pub struct Transfers {
 
 impl Transfers {
     pub fn of(job: &JobRequest) -> Result<Self, Failure> {
-        let JobRequest {
-            env,
-            env_all,
-            inherited,
-            secret,
-            require,
-            node,
-            exclude_node,
-            priority,
-            wait_for_workers,
-            ..
-        } = job.clone();
-        let mut base = JobRequest {
-            env,
-            env_all,
-            inherited,
-            secret,
-            require,
-            node,
-            exclude_node,
-            priority,
-            wait_for_workers,
-            ..JobRequest::default()
-        };
-        environment::settle_variables(&mut base, &TemplateNames::default())?;
+        let environment = Environment::of(job, &TemplateNames::default())?;
+        Ok(Self::new(job, environment))
+    }
 
+    /// Like `of`, with this environment in place of the variables that the request names.
+    pub(crate) fn new(job: &JobRequest, mut environment: Environment) -> Self {
         // Other environment variables would be part of an import's cache keys, so changing them
         // would fetch everything again.
-        base.env
-            .retain(|variable| is_for_transfers(&variable.name.to_string()));
-        base.secret.retain(|name| is_for_transfers(name));
-        add_store_variables(&mut base);
+        let variables = &mut environment.variables;
+        variables.retain(|variable| is_for_transfers(&variable.name.to_string()));
+        add_store_variables(&mut environment, &TemplateNames::default());
+        let secrets = job.secret.iter().filter(|name| is_for_transfers(name));
 
-        // The program itself waits for outages of the store to end, and retrying would only repeat
-        // its other errors.
-        base.retries = Some(Count(2));
-        base.retry_on = Some(
-            "signal,oom,input_missing"
-                .parse()
-                .expect("these are causes"),
-        );
-        base.idempotency_key.clone_from(&job.idempotency_key);
-        Ok(Self {
+        let causes = "signal,oom,input_missing".parse();
+        let base = JobRequest {
+            env: environment.variables,
+            inherited: environment.inherited,
+            secret: secrets.cloned().collect(),
+            require: job.require.clone(),
+            node: job.node.clone(),
+            exclude_node: job.exclude_node.clone(),
+            priority: job.priority,
+            wait_for_workers: job.wait_for_workers,
+            // The program itself waits for outages of the store to end, and retrying would only
+            // repeat its other errors.
+            retries: Some(Count(2)),
+            retry_on: Some(causes.expect("these are causes")),
+            idempotency_key: job.idempotency_key.clone(),
+            ..JobRequest::default()
+        };
+        Self {
             base,
             is_refresh: job.cache == Some(CacheChoice::Refresh),
-        })
+        }
     }
 
     /// Builds the request for a transfer job, which is named after `verb` and the first of the

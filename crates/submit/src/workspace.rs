@@ -1,7 +1,7 @@
 //! The client side of a job's workspace: the upload policy (`policy.rs`), the scan of local
 //! directories (`scan.rs`), the uploads in response to workers' file requests (`agent.rs`), and
 //! the file server of a live workspace (`live.rs`).
-//! `crate::plan` decides which files are stored with the job.
+//! `crate::select` decides which files are stored with the job.
 //!
 //! See `doc/internals/decisions/0032-workspaces.md`.
 

@@ -92,13 +92,6 @@ impl InheritedRequest {
 }
 
 impl JobRequest {
-    /// Sets an environment variable whose value comes from the shell.
-    pub fn inherit(&mut self, variable: Variable) {
-        let inherited = self.inherited.get_or_insert_default();
-        inherited.env.insert(variable.name.clone());
-        self.env.push(variable);
-    }
-
     /// Replaces the inherited values by a reference to `job`, whose request this is.
     pub(super) fn hide_inherited(&mut self, job: String) {
         if let Some(inherited) = &mut self.inherited

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use client::report::{Failure, Notes};
 use client::{Connection, JobDraft, JobRequest, Staged};
-use submit::draft::{self, Defaults};
 use submit::workspace::live::{LiveServer, LiveWorkspace, Notice};
+use submit::{Caller, draft};
 use wire::JobId;
 use wire::job::RESERVED_PATH;
 use wire::stream::ClientStdin;
@@ -134,12 +134,8 @@ impl WorkspaceSource {
         earlier: Option<&ExecutorWorkspace>,
     ) -> Result<ExecutorWorkspace, Failure> {
         let request = self.request.clone();
-        let mut prepared = draft::prepare(
-            connection,
-            request,
-            Defaults::LiveWorkspace,
-            &shared.program,
-        )?;
+        let mut prepared =
+            draft::prepare(connection, request, None, Caller::Live, &shared.program)?;
         shared.program.send_notes(&prepared.notes);
 
         let mut draft = prepared.graph.jobs.swap_remove(0);

@@ -8,8 +8,9 @@ use client::request::{GraphJob, GraphRequest};
 use client::{Connection, JobRequest};
 use serde_json::{Map, Value};
 
-use crate::draft::{Defaults, DraftBuilder, PreparedJobs, with_script_options};
+use crate::draft::{DraftBuilder, PreparedJobs, with_script_options};
 use crate::local;
+use crate::mode::Caller;
 
 /// Reads a file, and stores the inputs of its jobs. The options of `given` apply to all jobs.
 /// `resume` is the value of `--resume`.
@@ -18,7 +19,7 @@ pub fn prepare(
     path: &Path,
     mut given: JobRequest,
     resume: Option<&str>,
-    defaults: Defaults,
+    caller: Caller,
     notes: &dyn Notes,
 ) -> Result<PreparedJobs, Failure> {
     let file = path.display().to_string();
@@ -50,7 +51,7 @@ pub fn prepare(
         .unwrap_or_default()
         .0;
 
-    let mut builder = DraftBuilder::new(connection, defaults, notes);
+    let mut builder = DraftBuilder::new(connection, caller, notes);
     for GraphJob { place, request } in request
         .ordered(graph)
         .map_err(|error| Failure::from(error).at(&file))?
@@ -62,10 +63,7 @@ pub fn prepare(
 
     builder.prepared.graph.graph = graph;
     builder.prepared.graph.name = name;
-    if let Some(word) = resume {
-        builder.resume(word)?;
-    }
-    builder.finish()
+    builder.finish(resume)
 }
 
 fn read(path: &Path) -> Result<Map<String, Value>, Failure> {

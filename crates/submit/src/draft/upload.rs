@@ -12,9 +12,10 @@ use wire::ErrorCode;
 use wire::job::Project;
 use wire::workspace::LISTING_LAYER_PATH;
 
-use super::{DraftBuilder, has_project_dir};
+use super::DraftBuilder;
 use crate::local::{is_stdin, source};
-use crate::plan::ProjectPlan;
+use crate::mode::has_project_dir;
+use crate::select::{SelectedTree, Selection};
 
 /// A tree or a layer whose files have been hashed.
 pub(super) struct ReadTree {
@@ -41,79 +42,69 @@ fn with_pull_hint(failure: Failure, word: &Text) -> Failure {
 }
 
 impl DraftBuilder<'_> {
-    /// Hashes the local files of a job, and makes them its inputs.
-    pub(super) fn add_plan(
+    /// Hashes the trees of a selection, which it takes. Returns their values of `input`.
+    pub(super) fn stage_trees(
         &mut self,
-        request: &mut JobRequest,
-        plan: ProjectPlan,
-    ) -> Result<(), Failure> {
-        let has_own = request.places.is_some() && plan.project != Project::default();
-        if has_own || has_project_dir(request) && plan.trees.iter().any(|it| it.path.is_empty()) {
+        request: &JobRequest,
+        selection: &mut Selection,
+    ) -> Result<Vec<Text>, Failure> {
+        let trees = std::mem::take(&mut selection.trees);
+        let has_own = request.places.is_some() && selection.project != Project::default();
+        if has_own || has_project_dir(request) && trees.iter().any(|tree| tree.path.is_empty()) {
             let message = "this job definition already has a project directory, so local files cannot be added";
             return Err(Failure::usage(message)
                 .hint("Store them with zg file put, and add them as --input UUID:PATH"));
         }
-        if plan.project != Project::default() {
-            request.places = Some(plan.project.into());
-        }
 
-        for planned in plan.trees {
-            let index = &mut HashIndex::of_sent(&planned.root);
-            let tree = LocalTree::reuse_or_read(&planned.root, &planned.path, planned.set, index)?;
-            let title = planned.title.unwrap_or_else(|| "the inputs".into());
-            let title = (planned.path != LISTING_LAYER_PATH).then_some(title);
+        let mut inputs = Vec::new();
+        for SelectedTree {
+            path,
+            root,
+            set,
+            title,
+        } in trees
+        {
+            let tree = LocalTree::reuse_or_read(&root, &path, set, &mut HashIndex::of_sent(&root))?;
+            let title = title.unwrap_or_else(|| "the inputs".into());
+            let title = (path != LISTING_LAYER_PATH).then_some(title);
 
-            let input = self.input(tree.staged(), planned.path);
-            request.input.push(input);
-            if self
-                .trees
-                .iter()
-                .all(|it| it.tree.staged() != tree.staged())
-            {
+            let staged = tree.staged();
+            inputs.push(self.input(staged, path));
+            if self.trees.iter().all(|read| read.tree.staged() != staged) {
                 self.trees.push(ReadTree { tree, title });
             }
         }
-
-        for note in plan.notes {
-            let line = format!("zg: {note}");
-            if !self.prepared.notes.contains(&line) {
-                self.prepared.notes.push(line);
-            }
-        }
-        Ok(())
+        Ok(inputs)
     }
 
-    /// Replaces the paths of the program, the image and standard input.
-    pub(super) fn replace_single_files(&mut self, request: &mut JobRequest) -> Result<(), Failure> {
-        if let Some(word) = &mut request.program_file {
-            let staged = self
-                .read(word)?
-                .ok_or_else(|| Failure::usage(format!("program_file {word} is a directory")))?;
-            *word = self.address(staged).to_string().into();
+    /// Returns the address of a `program_file`.
+    pub(super) fn stage_program(&mut self, word: &Text) -> Result<Text, Failure> {
+        self.stage(word)?
+            .ok_or_else(|| Failure::usage(format!("program_file {word} is a directory")))
+    }
+
+    /// Returns the address of the archive of `--image`.
+    pub(super) fn stage_image(&mut self, word: &Text) -> Result<Text, Failure> {
+        let address = self
+            .stage(word)
+            .map_err(|failure| with_pull_hint(failure, word))?;
+        address.ok_or_else(|| {
+            Failure::usage(format!("--image {word} is not an image archive"))
+                .hint("Create one: docker save IMAGE -o FILE.tar")
+        })
+    }
+
+    /// Returns the address of the file of `--stdin`.
+    pub(super) fn stage_stdin(&mut self, word: &Text) -> Result<Text, Failure> {
+        if is_stdin(word.as_path()) {
+            let staged = self.own_stdin()?;
+            return Ok(self.address(staged).to_string().into());
         }
 
-        if let Some(word) = &mut request.image {
-            let wrong = || Failure::usage(format!("--image {word} is not an image archive"));
-            let staged = self
-                .read(word)
-                .map_err(|failure| with_pull_hint(failure, word))?
-                .ok_or_else(|| wrong().hint("Create one: docker save IMAGE -o FILE.tar"))?;
-            *word = self.address(staged).to_string().into();
-        }
-
-        if let Some(word) = &mut request.stdin {
-            let staged = if is_stdin(word.as_path()) {
-                Some(self.own_stdin()?)
-            } else {
-                self.read(word)?
-            };
-            let wrong = || Failure::usage(format!("--stdin {word} is a directory"));
-            let staged = staged.ok_or_else(|| {
-                wrong().hint("Pass it with --input, and read it in $ZG_INPUT_DIR")
-            })?;
-            *word = self.address(staged).to_string().into();
-        }
-        Ok(())
+        self.stage(word)?.ok_or_else(|| {
+            Failure::usage(format!("--stdin {word} is a directory"))
+                .hint("Pass it with --input, and read it in $ZG_INPUT_DIR")
+        })
     }
 
     /// Reads the standard input of this process to its end, unless an earlier job has done that.
@@ -125,8 +116,8 @@ impl DraftBuilder<'_> {
         Ok(*staged)
     }
 
-    /// Hashes a local file, or looks up a stored one. `None` for a directory.
-    fn read(&mut self, word: &Text) -> Result<Option<Staged>, Failure> {
+    /// Hashes a local file, or looks up a stored one. Returns its address, or `None` for a directory.
+    fn stage(&mut self, word: &Text) -> Result<Option<Text>, Failure> {
         let source = source(word.as_os_str())?;
         let staged = match &source {
             InputSource::Local(path) if path.is_dir() => return Ok(None),
@@ -137,7 +128,7 @@ impl DraftBuilder<'_> {
                 .or_insert(self.connection.describe(&source)?),
             InputSource::Stored(_) => self.connection.describe(&source)?,
         };
-        Ok(Some(staged).filter(|staged| !staged.is_tree))
+        Ok((!staged.is_tree).then(|| self.address(staged).to_string().into()))
     }
 
     /// Uploads the files that are not stored yet.

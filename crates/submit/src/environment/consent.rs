@@ -27,7 +27,7 @@ const ANSWER_VARIABLE: &str = "ZG_SECRET_ENV";
 
 /// What to do with the variables of a job that look secret.
 #[derive(Default)]
-pub(super) struct Consent {
+pub(crate) struct Consent {
     pub withheld: BTreeSet<String>,
     /// Names the withheld variables that the user has never named.
     pub note: Option<String>,
@@ -36,7 +36,7 @@ pub(super) struct Consent {
 
 /// Decides for those variables that look secret or have a rule, and asks the user if necessary.
 /// Fails if nobody can be asked.
-pub(super) fn decide(
+pub(crate) fn decide(
     connection: &mut Connection,
     notes: &dyn Notes,
     variables: &[(OsString, OsString)],
@@ -89,7 +89,11 @@ fn is_named(rules: &UserRules, name: &str) -> bool {
 /// Asks about the new names of this shell ahead of the first job, if there is a terminal.
 pub fn ask_early(connection: &mut Connection, notes: &dyn Notes) {
     // Without an answer, the first submission asks or is refused.
-    let _ = decide(connection, notes, &super::portable_variables());
+    let _ = decide(
+        connection,
+        notes,
+        &super::portable_variables(&env::vars_os().collect()),
+    );
 }
 
 /// Saves the rules, and lets the jobs whose variables they allow run on other machines.

@@ -183,20 +183,12 @@ fn is_program(path: &Path) -> bool {
 
 /// Finds an installed program on this machine, as a shell does.
 fn in_search_path(name: &OsStr) -> Option<PathBuf> {
-    search(name, &JobRequest::default())
+    search(name, &env::var_os("PATH")?)
 }
 
-/// Like `in_search_path`, in the `PATH` that a job sets, if it does.
-pub fn search(name: &OsStr, request: &JobRequest) -> Option<PathBuf> {
-    let own = request
-        .env
-        .iter()
-        .rfind(|variable| variable.name.0 == b"PATH")
-        .and_then(|variable| variable.value.as_ref());
-    let path = own
-        .map(|path| path.as_os_str().to_owned())
-        .or_else(|| env::var_os("PATH"))?;
-    let mut found = env::split_paths(&path).map(|directory| directory.join(name));
+/// Like `in_search_path`, for this value of `PATH`.
+pub(crate) fn search(name: &OsStr, path: &OsStr) -> Option<PathBuf> {
+    let mut found = env::split_paths(path).map(|directory| directory.join(name));
     found.find(|path| !name.as_bytes().contains(&b'/') && is_executable(path))
 }
 

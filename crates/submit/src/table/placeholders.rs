@@ -10,21 +10,8 @@ use super::LocalRows;
 const OF_PARALLEL: [&str; 6] = ["{}", "{.}", "{/}", "{//}", "{/.}", "{1}"];
 
 impl LocalRows {
-    pub(super) fn check_placeholders(
-        &self,
-        request: &mut JobRequest,
-        notes: &dyn Notes,
-    ) -> Result<(), Failure> {
-        if request.is_typed() {
-            request.check_name()?;
-            request.settle_placeholders(&self.table)?;
-            self.warn_of_parallel(request, notes);
-        }
-        self.check_paths(request)
-    }
-
     /// Fails if a path that this computer has to resolve has a value that only workers know.
-    fn check_paths(&self, request: &JobRequest) -> Result<(), Failure> {
+    pub(super) fn check_paths(&self, request: &JobRequest) -> Result<(), Failure> {
         let inputs = request.input.iter();
         let inputs = inputs.filter(|word| StoredSource::parse(word).is_none());
         let paths = inputs
@@ -41,7 +28,7 @@ impl LocalRows {
     }
 
     /// Warns if a command has a placeholder of GNU parallel, and uses no column.
-    fn warn_of_parallel(&self, request: &JobRequest, notes: &dyn Notes) {
+    pub(super) fn warn_of_parallel(&self, request: &JobRequest, notes: &dyn Notes) {
         let names = self.names();
         let words = || request.command.iter().chain(&request.shell);
         let is_typed = |text: &&str| words().any(|word| Text::from(text).is_in(&word.0));

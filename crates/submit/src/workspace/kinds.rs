@@ -39,7 +39,7 @@ impl PathKinds {
     /// Sorts the paths that are the same for all jobs. `private_home` stays in the workspace even
     /// if the workers have it, unless a rule says otherwise.
     pub(crate) fn new(
-        tops: Vec<TopDirectory>,
+        tops: &[TopDirectory],
         sharing: &Sharing,
         rules: &UserRules,
         private_home: Option<&Path>,
@@ -168,7 +168,7 @@ mod tests {
         sharing.shared = shared.iter().map(PathBuf::from).collect();
         let mut own = UserRules::default();
         own.paths = rules.iter().map(|(it, rule)| (it.into(), *rule)).collect();
-        PathKinds::new(tops.into(), &sharing, &own, private_home.map(Path::new))
+        PathKinds::new(&tops, &sharing, &own, private_home.map(Path::new))
     }
 
     #[test]

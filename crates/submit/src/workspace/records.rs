@@ -131,11 +131,13 @@ pub(crate) struct WorkspaceRecord {
 }
 
 impl WorkspaceRecord {
-    /// Saves the record, and returns the hash that identifies it.
-    pub(crate) fn save(&self) -> Result<Hash, Failure> {
-        let hash = hash_bytes(&to_json(self));
-        save(&format!("workspace-{}", short(hash)), self)?;
-        Ok(hash)
+    /// The hash that identifies the record.
+    pub(crate) fn hash(&self) -> Hash {
+        hash_bytes(&to_json(self))
+    }
+
+    pub(crate) fn save(&self) -> Result<(), Failure> {
+        save(&format!("workspace-{}", short(self.hash())), self)
     }
 
     pub(crate) fn load(hash: Hash) -> Option<Self> {

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 
 use clap::Args;
-use submit::draft::Defaults;
+use submit::Caller;
 use terminal::context::{CommandResult, Context};
 
 use super::job::run::RunCommand;
@@ -40,6 +40,6 @@ impl ShellCommand {
         }
 
         self.run.attach.pty = io::stdin().is_terminal();
-        self.run.execute_with(context, Defaults::LiveWorkspace)
+        self.run.execute_with(context, Caller::Live)
     }
 }

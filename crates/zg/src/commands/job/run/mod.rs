@@ -11,7 +11,8 @@ use client::{
     ClientError, Connection, JobDraft, JobRequest, LoadedTable, ReadError, Streams, Submitted,
 };
 use slurm::TaskInput;
-use submit::draft::{Defaults, PreparedJobs};
+use submit::Caller;
+use submit::draft::PreparedJobs;
 use terminal::context::{CommandResult, Context};
 use terminal::job::survive_outages;
 use terminal::output::{Output, eprint};
@@ -68,39 +69,39 @@ pub struct RunCommand {
 
 impl RunCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        self.execute_with(context, Defaults::AttendedWorkspace)
+        self.execute_with(context, Caller::Attended)
     }
 
-    pub fn execute_with(self, context: &Context, defaults: Defaults) -> CommandResult {
+    pub fn execute_with(self, context: &Context, caller: Caller) -> CommandResult {
         self.job.check()?;
         self.attendance.check(true)?;
         if self.job.dry_run {
             self.job.print_commands(context)
         } else {
-            self.run(context, defaults)
+            self.run(context, caller)
         }
     }
 
-    fn run(mut self, context: &Context, defaults: Defaults) -> CommandResult {
+    fn run(mut self, context: &Context, caller: Caller) -> CommandResult {
         let mut connection = context.connect()?;
 
         let agreement = self.agreement.open(&mut connection)?;
-        let job_defaults = if agreement.is_some() {
+        let job_caller = if agreement.is_some() {
             OpenAgreement::adapt(&mut self.job)
         } else {
-            defaults
+            caller
         };
         self.attendance.add_target(&mut self.job.request);
         let prepared = self
             .job
-            .prepare(&mut connection, job_defaults, &context.output)?;
+            .prepare(&mut connection, job_caller, &context.output)?;
 
         let run = PreparedRun {
             attendance: self.attendance,
             attach: self.attach,
             ignore_failures: self.ignore_failures,
             agreement,
-            may_summarize: defaults != Defaults::Slurm,
+            may_summarize: caller != Caller::Slurm,
         };
         run.execute(connection, &context.output, prepared)
     }
@@ -289,7 +290,7 @@ pub fn run_request(context: &Context, mut request: JobRequest, input: TaskInput)
         attach,
         ignore_failures: false,
     }
-    .run(context, Defaults::Slurm)
+    .run(context, Caller::Slurm)
 }
 
 /// The combined outcome of the printed chunks of all jobs.

@@ -4,7 +4,7 @@ use clap::Args;
 use client::report::Failure;
 use client::{ClientError, Connection, GraphDraft, JobDraft, Submitted, escaped};
 use ledger::Kind;
-use submit::draft::Defaults;
+use submit::Caller;
 use wire::record::JobRecord;
 use wire::{Duration, ErrorCode};
 
@@ -58,11 +58,11 @@ pub struct OpenAgreement {
 }
 
 impl OpenAgreement {
-    /// Holds a job until it is attached, and returns its defaults. Sellers can read everything that
+    /// Holds a job until it is attached, and returns its caller. Sellers can read everything that
     /// is sent with the job, so it gets only the files and environment variables that it names.
-    pub fn adapt(job: &mut JobCommandLine) -> Defaults {
+    pub fn adapt(job: &mut JobCommandLine) -> Caller {
         job.request.hold = true;
-        Defaults::Nothing
+        Caller::Buyer
     }
 
     /// Submits a held job and attaches it to the agreement, whose workers then run it.

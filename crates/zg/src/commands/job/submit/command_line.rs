@@ -9,7 +9,8 @@ use client::report::Failure;
 use client::request::{COMMON, CacheChoice, Referents, StoredSource, Text};
 use client::{Connection, JobRequest, ReadError};
 use job::{ChunkValues, TemplateNames, shell_word};
-use submit::draft::{self, Defaults, DraftBuilder, PreparedJobs, graph_file};
+use submit::Caller;
+use submit::draft::{self, PreparedJobs, graph_file};
 use submit::table::{Cells, LocalRows, RemoteRows};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
@@ -79,26 +80,19 @@ impl JobCommandLine {
     pub fn prepare(
         self,
         connection: &mut Connection,
-        defaults: Defaults,
+        caller: Caller,
         output: &Output,
     ) -> Result<PreparedJobs, Failure> {
+        let resume = self.resume.as_deref();
         if let Some(file) = &self.file {
-            let resume = self.resume.as_deref();
-            return graph_file::prepare(connection, file, self.request, resume, defaults, output);
+            return graph_file::prepare(connection, file, self.request, resume, caller, output);
         }
-        let mut builder = DraftBuilder::new(connection, defaults, output);
-        let request = draft::with_script_options(
-            JobRequest {
-                command: self.command,
-                ..self.request
-            },
-            output,
-        )?;
-        builder.add(request)?;
-        if let Some(word) = &self.resume {
-            builder.resume(word)?;
-        }
-        builder.finish()
+
+        let request = JobRequest {
+            command: self.command,
+            ..self.request
+        };
+        draft::prepare(connection, request, resume, caller, output)
     }
 
     /// `--dry-run`: prints each chunk's command as a line for a shell.
@@ -113,7 +107,7 @@ impl JobCommandLine {
         )?;
         let mut request = draft::with_followed_chunks(request);
         let mut remote = DryRun::inherit_rows(&mut request, context)?;
-        let rows = LocalRows::read(&mut request, &mut remote, output)?;
+        let (request, rows) = LocalRows::read(&request, &mut remote, output)?;
         if request.is_cached() && request.cache != Some(CacheChoice::Refresh) {
             output
                 .note("zg: --dry-run cannot know which chunks --cache will reuse, so it lists all");
@@ -149,7 +143,7 @@ impl JobCommandLine {
         let mut stdout = io::BufWriter::new(io::stdout().lock());
         let mut commands = Vec::new();
         rows.for_each(u64::MAX, |values| {
-            let row = &submit::plan::row_with_paths(&input, values);
+            let row = &submit::row_with_paths(&input, values);
             let mut words = ChunkValues { row, ..*values }.arguments(&invocation);
             if output.is_json() {
                 commands.push(serde_json::json!(

@@ -7,7 +7,7 @@ pub mod deliveries;
 
 use clap::Args;
 use client::report::Failure;
-use submit::draft::Defaults;
+use submit::Caller;
 use terminal::context::{CommandResult, Context};
 
 use crate::help;
@@ -50,15 +50,13 @@ impl SubmitCommand {
 
         let mut connection = context.connect()?;
         let agreement = self.agreement.open(&mut connection)?;
-        let defaults = if agreement.is_some() {
+        let caller = if agreement.is_some() {
             OpenAgreement::adapt(&mut self.job)
         } else {
-            Defaults::Workspace
+            Caller::Detached
         };
         self.attendance.add_target(&mut self.job.request);
-        let mut prepared = self
-            .job
-            .prepare(&mut connection, defaults, &context.output)?;
+        let mut prepared = self.job.prepare(&mut connection, caller, &context.output)?;
 
         if self.store_only {
             let [draft] = &prepared.graph.jobs[..] else {

@@ -5,18 +5,19 @@ use std::path::{Path, PathBuf};
 
 use client::report::Failure;
 
-use super::WorkspacePlanner;
+use super::WorkspaceSelector;
 use crate::local::LocalInput;
-use crate::plan::has_members;
+use crate::mode::{Caller, has_members};
 
 /// Each input costs a mount. If a job names more files, they stay live. Their contents still come
 /// from the worker's cache.
 const FILES_MAX: usize = 100;
 
-impl WorkspacePlanner<'_> {
+impl WorkspaceSelector<'_> {
     /// True if programs share the files of this computer, or those of member 0.
     pub(super) fn is_live(&self) -> bool {
-        self.request.image.is_none() && (self.files.options.is_live || has_members(self.request))
+        self.request.image.is_none()
+            && (self.mode.caller == Caller::Live || has_members(self.request))
     }
 
     /// True if a directory contains the working directory, which has to stay live.
@@ -43,13 +44,13 @@ impl WorkspacePlanner<'_> {
         }
 
         // Member 0 has the other inputs among its files, but this computer does not.
-        if self.request.nodes.is_some() || self.request.cwd.is_some() {
+        if self.request.nodes.is_some() || self.mode.files.has_cwd() {
             return Ok(paths);
         }
         let files = self.files;
         let targets = placed.iter().map(|input| &input.to);
         for target in targets
-            .chain(&files.options.stored)
+            .chain(&files.job.inputs.stored_paths)
             .chain(&files.chunks.targets)
         {
             let path = files.here.absolute(target);

@@ -12,9 +12,10 @@ use content::hash_bytes;
 use content::reads::BYTECODE_DIRECTORY;
 use wire::workspace::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 
-use super::{BUDGET, WorkspacePlanner};
+use super::{BUDGET, WorkspaceSelector};
 use crate::local::LocalInput;
-use crate::plan::chunk_files::{chunk_directories, unreachable_files};
+use crate::mode::Caller;
+use crate::select::chunk_files::{chunk_directories, unreachable_files};
 use crate::workspace::bytecode;
 use crate::workspace::parts::{Part, divide, size_of_file};
 use crate::workspace::records::Hints;
@@ -25,22 +26,28 @@ use crate::workspace::scan::{EntryId, LocalEntry, SMALL_SIZE_MAX};
 /// many entries.
 const ATTENDED_LISTED_MAX: usize = 2_000;
 
-impl WorkspacePlanner<'_> {
+impl WorkspaceSelector<'_> {
     /// Stores what the job is likely to need, so that fewer file requests are made.
     pub(super) fn store_early(
         &mut self,
         inputs: &[&LocalInput],
-        hints: &Hints,
-        other_hints: &Hints,
+        hints_name: &str,
     ) -> Result<(), Failure> {
-        self.store_environments(hints);
-        self.store_inputs(inputs)?;
-        self.store_rows()?;
-        let left = self.store_project([hints, other_hints]);
-        self.store_settings();
-        self.store_hints(hints, other_hints);
+        let mut hints = Hints::load(hints_name);
+        let mut other_hints = Hints::of_others(hints_name);
+        if !self.mode.stores_little {
+            hints.extend(std::mem::take(&mut other_hints));
+        }
 
-        if !self.files.options.is_attended {
+        self.store_environments(&hints);
+        self.store_inputs(inputs)?;
+        let rows = self.add_layer(ROWS_LAYER_PATH, self.project_dir, None);
+        self.store_rows(rows, rows)?;
+        let left = self.store_project([&hints, &other_hints]);
+        self.store_settings();
+        self.store_hints(&hints, &other_hints);
+
+        if !self.mode.caller.is_attended() {
             self.note_left(left);
         }
         Ok(())
@@ -55,7 +62,7 @@ impl WorkspacePlanner<'_> {
 
         // Members that wait for files could miss the deadline by which their programs must connect
         // to each other.
-        if !self.files.options.stores_little || self.request.nodes.is_some() {
+        if !self.mode.stores_little || self.request.nodes.is_some() {
             for path in &self.wanted.active {
                 self.store_environment(path);
             }
@@ -111,26 +118,15 @@ impl WorkspacePlanner<'_> {
         if entry.verdict.rule == Rule::Send && !entry.is_hidden && !entry.is_own_secret() {
             return Ok(id);
         }
-        Err(crate::plan::plain::refusal(
+        Err(crate::select::plain::refusal(
             &self.files.here.shown(path),
             entry,
         ))
     }
 
-    pub(super) fn store_rows(&mut self) -> Result<(), Failure> {
+    /// Stores the files of the rows: those in the project in one layer, and the others in `rows`.
+    pub(super) fn store_rows(&mut self, rows: usize, of_project: usize) -> Result<(), Failure> {
         let files = self.files;
-        let rows = self.add_layer(ROWS_LAYER_PATH, self.project_dir, None);
-        // In copy mode, a chunk gets only its own files of the rows' layer, but the whole project.
-        let of_project = if files.is_copy {
-            self.add_layer(
-                &[LAYERS_PATH, b"project-rows"].concat(),
-                self.project_dir,
-                None,
-            )
-        } else {
-            rows
-        };
-
         for path in &files.chunks.sources {
             let is_in_place = self.is_in_place(path);
             if is_in_place && !files.chunks.moved.contains(path) {
@@ -155,7 +151,7 @@ impl WorkspacePlanner<'_> {
     /// Returns the parts that it has not stored.
     fn store_project(&mut self, hints: [&Hints; 2]) -> Vec<Part> {
         let directory = &self.files.here.path;
-        let stores_little = self.files.options.stores_little;
+        let stores_little = self.mode.stores_little;
         let layer = self.add_project_layer();
         self.store_named(layer);
 
@@ -174,10 +170,10 @@ impl WorkspacePlanner<'_> {
         }
 
         let is_repository = self.files.here.is_in_repository();
-        let is_on_demand = !is_repository && self.files.options.is_attended;
+        let is_on_demand = !is_repository && self.mode.caller.is_attended();
         if !is_repository && !is_on_demand {
             let directory = printable(self.project_dir.as_os_str().as_encoded_bytes());
-            self.plan
+            self.selection
                 .notes
                 .push(format!("storing the directory {directory} with the job"));
         }
@@ -235,7 +231,7 @@ impl WorkspacePlanner<'_> {
     /// All processes of an executor must import the code from its start, so that is stored.
     fn is_module_of_executor(&self, file: &LocalEntry) -> bool {
         let mut searched = self.wanted.modules.iter();
-        self.files.options.is_live
+        self.mode.caller == Caller::Live
             && file
                 .path
                 .extension()
@@ -250,19 +246,24 @@ impl WorkspacePlanner<'_> {
             .path
             .strip_prefix(self.project_dir)
             .unwrap_or(&file.path);
-        self.files.options.earlier_projects.iter().any(|tree| {
-            let found = tree.find_path(inner.as_os_str().as_encoded_bytes());
-            let Some(earlier) = found.map(|position| &tree.entries()[position]) else {
-                return false;
-            };
+        self.files
+            .job
+            .surroundings
+            .earlier_projects
+            .iter()
+            .any(|tree| {
+                let found = tree.find_path(inner.as_os_str().as_encoded_bytes());
+                let Some(earlier) = found.map(|position| &tree.entries()[position]) else {
+                    return false;
+                };
 
-            let time = earlier.modified();
-            let has_time =
-                (time.s, time.ns.into()) == (file.metadata.mtime(), file.metadata.mtime_nsec());
-            let has_content =
-                || fs::read(&file.path).is_ok_and(|it| hash_bytes(&it) == earlier.hash());
-            earlier.length() == file.metadata.len() && (has_time || has_content())
-        })
+                let time = earlier.modified();
+                let has_time =
+                    (time.s, time.ns.into()) == (file.metadata.mtime(), file.metadata.mtime_nsec());
+                let has_content =
+                    || fs::read(&file.path).is_ok_and(|it| hash_bytes(&it) == earlier.hash());
+                earlier.length() == file.metadata.len() && (has_time || has_content())
+            })
     }
 
     /// If a part is a `__pycache__`, stores the bytecode of the stored modules, and returns true.
@@ -322,7 +323,7 @@ impl WorkspacePlanner<'_> {
 
             let real = &self.scan[id].path;
             // A cached job gets a shared file on demand, where the limit of uploads applies.
-            if self.files.kinds.is_in_place(real) && !real.starts_with(self.project_dir) {
+            if self.mode.kinds.is_in_place(real) && !real.starts_with(self.project_dir) {
                 continue;
             }
 
@@ -330,7 +331,7 @@ impl WorkspacePlanner<'_> {
             let is_own = real.starts_with(self.project_dir) && !is_around;
             if self.scan[id].metadata.is_file() {
                 self.scan.store(id, layer);
-            } else if is_own && !self.files.options.stores_little {
+            } else if is_own && !self.mode.stores_little {
                 self.scan.store_all(id, layer);
             } else {
                 self.scan.list(id);
@@ -342,7 +343,7 @@ impl WorkspacePlanner<'_> {
     fn store_part(&mut self, part: &Part, layer: usize) -> bool {
         let is_large_file =
             part.directories.is_empty() && part.files.len() == 1 && part.bytes > SMALL_SIZE_MAX;
-        let is_deferred = self.files.options.stores_little && is_large_file;
+        let is_deferred = self.mode.stores_little && is_large_file;
         if part.is_cut || part.bytes > self.budget || is_deferred {
             self.list_part(part);
             return false;
@@ -362,7 +363,7 @@ impl WorkspacePlanner<'_> {
     /// waits.
     fn list_part(&mut self, part: &Part) {
         let is_short = part.files.len() + part.directories.len() <= ATTENDED_LISTED_MAX;
-        if part.is_cut || self.files.options.stores_little && !is_short {
+        if part.is_cut || self.mode.stores_little && !is_short {
             return;
         }
 
@@ -402,7 +403,7 @@ impl WorkspacePlanner<'_> {
         }
 
         let names = listed(names);
-        self.plan.notes.push(format!(
+        self.selection.notes.push(format!(
             "this computer must stay on if chunks read {names}; to upload that now, add --input"
         ));
     }
@@ -416,8 +417,8 @@ impl WorkspacePlanner<'_> {
                 continue;
             };
             if self.scan[id].verdict.rule == Rule::Ask {
-                if !self.files.options.is_attended {
-                    self.plan.notes.push(format!(
+                if !self.mode.caller.is_attended() {
+                    self.selection.notes.push(format!(
                         "a chunk that imports from {} waits until you run: zg allow {}",
                         path.display(),
                         quoted(&self.scan[id].path)
@@ -426,7 +427,7 @@ impl WorkspacePlanner<'_> {
                 continue;
             }
 
-            if !self.files.options.stores_little && !self.scan.store(id, layer) {
+            if !self.mode.stores_little && !self.scan.store(id, layer) {
                 let real = self.scan[id].path.clone();
                 self.budget = BUDGET;
                 for part in divide(&mut self.scan, id, None, &real, BUDGET).sources {

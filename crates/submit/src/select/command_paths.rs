@@ -8,14 +8,13 @@ use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use client::JobRequest;
 use client::report::Failure;
 use job::{is_of_system, replace};
 use wire::path::as_path;
 
-use super::{Here, LocalOptions};
+use super::ObservedJob;
 use crate::local::program::search;
-use crate::table::LocalRows;
+use crate::surroundings::Here;
 
 /// Maximum number of chunks whose arguments are examined.
 const CHUNKS_EXAMINED_MAX: u64 = 200_000;
@@ -32,7 +31,7 @@ const SYSTEM_PROGRAMS: [&str; 6] = [
 /// The local paths that a command refers to. All paths are absolute, exist, and are outside the
 /// system directories.
 #[derive(Default)]
-pub(crate) struct CommandPaths {
+pub(super) struct CommandPaths {
     /// The program, its interpreter, and the programs in `PATH` that the arguments name.
     pub programs: BTreeSet<PathBuf>,
     /// The files and directories that the arguments name.
@@ -48,14 +47,10 @@ pub(crate) struct CommandPaths {
 }
 
 impl CommandPaths {
-    /// Finds the paths of a command. Without `has_workspace`, only the program is looked up.
-    pub(super) fn find(
-        request: &JobRequest,
-        rows: &LocalRows,
-        options: &LocalOptions,
-        here: &Here,
-        has_workspace: bool,
-    ) -> Result<Self, Failure> {
+    /// Finds the paths of a command. For a job without a workspace, only the program is looked up.
+    pub(super) fn find(job: ObservedJob<'_>) -> Result<Self, Failure> {
+        let ObservedJob { request, rows, .. } = job;
+        let here = &job.surroundings.here;
         let mut paths = Self::default();
         let names = rows.names();
 
@@ -64,10 +59,10 @@ impl CommandPaths {
             request.program.is_some() || request.program_file.is_some() || request.places.is_some();
         let program = request.command.first().filter(|word| !names.is_in(&word.0));
         if let Some(program) = program.filter(|_| !has_own_program && !request.noop) {
-            paths.add_program(program.as_path(), request, options, here);
+            paths.add_program(program.as_path(), job);
         }
         paths.started.clone_from(&paths.programs);
-        if !has_workspace {
+        if !job.mode.files.wants_workspace() {
             return Ok(paths);
         }
 
@@ -77,7 +72,7 @@ impl CommandPaths {
         let (varying, constant): (Vec<_>, Vec<_>) = words.iter().partition(|it| names.is_in(it));
         for word in constant {
             paths.add_word(as_path(word), here);
-            paths.add_searched(as_path(word), request, here);
+            paths.add_searched(as_path(word), job);
         }
 
         let count = if varying.is_empty() {
@@ -94,22 +89,17 @@ impl CommandPaths {
         Ok(paths)
     }
 
-    fn add_program(
-        &mut self,
-        word: &Path,
-        request: &JobRequest,
-        options: &LocalOptions,
-        here: &Here,
-    ) {
-        let has_image = request.image.is_some();
+    fn add_program(&mut self, word: &Path, job: ObservedJob<'_>) {
+        let here = &job.surroundings.here;
         let path = if word.as_os_str().as_bytes().contains(&b'/') {
-            let is_provided = options
-                .stored
+            let is_provided = job
+                .inputs
+                .stored_paths
                 .iter()
                 .any(|to| here.absolute(word).starts_with(here.path.join(to)));
             Some(here.absolute(word)).filter(|path| path.is_file() && !is_provided)
-        } else if options.has_defaults && options.built.is_empty() && !has_image {
-            let found = search(word.as_os_str(), request).map(|path| here.absolute(&path));
+        } else if job.mode.inherits && job.inputs.built.is_empty() {
+            let found = installed(word, job);
             let is_of_system = |path: &&PathBuf| {
                 SYSTEM_PROGRAMS
                     .iter()
@@ -124,16 +114,16 @@ impl CommandPaths {
         };
         let Some(path) = path else { return };
 
-        if word.is_relative() && word.iter().count() > 1 && request.cwd.is_none() {
+        if word.is_relative() && word.iter().count() > 1 && !job.mode.files.has_cwd() {
             self.local_program = Some(path.clone());
-            if has_image {
+            if job.request.image.is_some() {
                 self.program_to_run = Some(word.as_os_str().as_bytes().to_vec());
             }
         }
 
         for word in interpreter(&path).iter().flat_map(|line| words(line)) {
             let word = as_path(&word);
-            self.add_searched(word, request, here);
+            self.add_searched(word, job);
             if word.is_absolute() && word.is_file() && !is_of_system(word) {
                 self.programs.insert(word.to_owned());
             }
@@ -143,8 +133,8 @@ impl CommandPaths {
         }
     }
 
-    fn add_searched(&mut self, word: &Path, request: &JobRequest, here: &Here) {
-        let found = search(word.as_os_str(), request).map(|path| here.absolute(&path));
+    fn add_searched(&mut self, word: &Path, job: ObservedJob<'_>) {
+        let found = installed(word, job);
         self.programs
             .extend(found.filter(|path| !is_of_system(path)));
     }
@@ -169,9 +159,15 @@ impl CommandPaths {
     }
 }
 
+/// Finds a program in the `PATH` of a job.
+fn installed(name: &Path, job: ObservedJob<'_>) -> Option<PathBuf> {
+    let path = search(name.as_os_str(), job.environment.value("PATH")?)?;
+    Some(job.surroundings.here.absolute(&path))
+}
+
 /// The parts of an argument that may be paths: the whole argument, the text after `=` or after an
 /// option such as `-I`, quoted strings, and shell words.
-pub(crate) fn words(argument: &[u8]) -> BTreeSet<Vec<u8>> {
+pub(super) fn words(argument: &[u8]) -> BTreeSet<Vec<u8>> {
     const ESCAPED_SPACE: &[u8] = b"\0";
     let joined = replace(argument, br"\ ", ESCAPED_SPACE);
     let mut words = BTreeSet::from([argument]);

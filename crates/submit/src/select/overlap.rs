@@ -13,7 +13,7 @@ use job::{ChunkValues, RowUrl};
 use wire::path::as_path;
 
 use super::command_paths::words;
-use super::{Here, LocalOptions};
+use crate::surroundings::{Here, Inputs};
 
 /// How the path of an input was chosen.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,10 +68,10 @@ impl PlacedSource {
 }
 
 impl SharedInputs {
-    pub(super) fn new(options: &LocalOptions, here: &Here, has_workspace: bool) -> Self {
+    pub(super) fn new(named: &Inputs, here: &Here, has_workspace: bool) -> Self {
         let mut inputs = Vec::new();
-        for to in &options.stored {
-            let imported = options.imported.iter().find(|it| it.to == *to);
+        for to in &named.stored_paths {
+            let imported = named.imported.iter().find(|it| it.to == *to);
             inputs.push(PlacedSource {
                 source: imported
                     .map_or("an input of all chunks", |it| &it.url)
@@ -83,7 +83,7 @@ impl SharedInputs {
         // A stored project directory does not count as a separate input.
         inputs.retain(|input| input.to != here.path);
 
-        for input in &options.inputs {
+        for input in &named.local {
             let own = here.absolute(&input.path);
             let stays = own == here.path || has_workspace && own.starts_with(&here.path);
             let to = (!(input.is_unplaced && stays)).then_some(&*input.to);

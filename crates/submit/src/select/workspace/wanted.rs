@@ -6,14 +6,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use client::JobRequest;
 use client::request::Text;
-use job::{is_of_system, without_dots};
+use job::is_of_system;
 use wire::job::SystemPython;
 
-use crate::plan::command_paths::CommandPaths;
+use crate::select::JobFiles;
 use crate::workspace::git;
-use crate::workspace::places::{home, project_of};
 use crate::workspace::policy::Grants;
 use crate::workspace::records::texts;
 use crate::workspace::software::{
@@ -66,23 +64,24 @@ pub(super) struct WantedPaths {
 }
 
 impl WantedPaths {
-    pub(super) fn find(request: &JobRequest, command: &CommandPaths, directory: &Path) -> Self {
-        let home = home();
-        let project = project_of(directory, home.as_deref());
-        let repository = project.filter(|_| request.image.is_none());
+    pub(super) fn find(files: &JobFiles<'_>) -> Self {
+        let JobFiles { here, command, .. } = files;
         let mut wanted = Self {
-            project: project.map(Path::to_owned),
-            repository: repository.and_then(git::repository_of_worktree),
-            home,
+            project: here.project.clone(),
+            home: here.home.clone(),
             ..Self::default()
         };
         // An image has its own software.
-        if request.image.is_some() {
+        if files.job.request.image.is_some() {
             return wanted;
         }
 
-        wanted.searched = directories_of(request, &SEARCH_VARIABLES, directory);
-        wanted.modules = directories_of(request, &MODULE_VARIABLES, directory);
+        wanted.repository = here
+            .project
+            .as_deref()
+            .and_then(git::repository_of_worktree);
+        wanted.searched = directories_of(files, &SEARCH_VARIABLES);
+        wanted.modules = directories_of(files, &MODULE_VARIABLES);
         wanted.programs.clone_from(&command.programs);
 
         // Rows may have a million files in one directory, and one of them is as informative as all.
@@ -115,6 +114,7 @@ impl WantedPaths {
             wanted.add_environment(&environment, false);
             wanted.trusted.extend(environment.canonicalize());
         }
+        wanted.add_own_environments(&here.path);
         wanted
     }
 
@@ -134,7 +134,7 @@ impl WantedPaths {
     }
 
     /// Adds an environment with its Python and its editable packages.
-    pub(super) fn add_environment(&mut self, environment: &Path, is_used: bool) {
+    fn add_environment(&mut self, environment: &Path, is_used: bool) {
         if self.used.contains(environment) || self.is_above_user(environment) {
             return;
         }
@@ -160,7 +160,7 @@ impl WantedPaths {
     }
 
     /// Adds the environments at the top of the project, which `uv run` or a script may use.
-    pub(super) fn add_own_environments(&mut self, directory: &Path) {
+    fn add_own_environments(&mut self, directory: &Path) {
         let tops = self
             .project
             .clone()
@@ -209,15 +209,12 @@ impl WantedPaths {
 }
 
 /// The paths in these environment variables of the job, excluding system paths.
-fn directories_of(request: &JobRequest, names: &[&str], directory: &Path) -> BTreeSet<PathBuf> {
+fn directories_of(files: &JobFiles<'_>, names: &[&str]) -> BTreeSet<PathBuf> {
     let mut paths = BTreeSet::new();
     for name in names {
-        let own = request.env.iter().rfind(|it| it.name.0 == name.as_bytes());
-        let value = own.and_then(|it| Some(it.value.as_ref()?.as_os_str().to_owned()));
-        let value = value.or_else(|| std::env::var_os(name)).unwrap_or_default();
-
-        let listed = std::env::split_paths(&value).filter(|it| it != Path::new(""));
-        paths.extend(listed.map(|path| without_dots(&directory.join(path))));
+        let value = files.job.environment.value(name).unwrap_or_default();
+        let listed = std::env::split_paths(value).filter(|path| !path.is_empty());
+        paths.extend(listed.map(|path| files.here.absolute(&path)));
     }
     paths.retain(|path| !is_of_system(path));
     paths

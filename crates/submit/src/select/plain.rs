@@ -11,23 +11,23 @@ use std::path::{Path, PathBuf};
 use client::escape::quoted;
 use client::report::Failure;
 use client::request::Text;
-use client::{FileSet, JobRequest, SymlinkRule, WalkRules};
+use client::{FileSet, SymlinkRule, WalkRules};
 use job::{FilePlace, SpecError, can_be_covered};
 use wire::job::{CHUNK_FILES_PATH, MountKind};
 use wire::path::check_path;
 use wire::workspace::{JobWorkspace, WorkspaceRoot};
 
 use super::chunk_files::{chunk_directories, unreachable_files};
-use super::{JobFiles, PlannedTree, ProjectPlan, mount};
+use super::{JobFiles, SelectedTree, Selection, mount};
 use crate::local::LocalInput;
 use crate::workspace::policy::{Grants, UploadPolicy};
 use crate::workspace::scan::{LocalEntry, Scan};
 use crate::workspace::{Rule, places};
 
-/// Plans a job without a workspace.
-pub(super) fn plan(request: &JobRequest, files: &JobFiles<'_>) -> Result<ProjectPlan, Failure> {
+/// Selects the files of a job without a workspace.
+pub(super) fn select(files: &JobFiles<'_>) -> Result<Selection, Failure> {
     let here = files.here;
-    let mut inputs = files.options.inputs.clone();
+    let mut inputs = files.job.inputs.local.clone();
     let mut has_project_dir = false;
     for input in inputs.iter_mut().filter(|input| input.is_unplaced) {
         if input.path.canonicalize().is_ok_and(|it| it == here.path) {
@@ -40,13 +40,13 @@ pub(super) fn plan(request: &JobRequest, files: &JobFiles<'_>) -> Result<Project
     inputs.extend(program);
 
     let mut grants = Grants {
-        home: places::home().map(Text::from),
+        home: here.home.as_ref().map(Text::from),
         ..Grants::default()
     };
     let mut named = files.grant_inputs(&mut grants);
     named.extend(files.command.local_program.clone());
     grants.named = named.iter().flat_map(|it| it.canonicalize()).collect();
-    let policy = UploadPolicy::new(&files.options.rules, &grants);
+    let policy = UploadPolicy::new(&files.job.surroundings.rules, &grants);
     let scan = &mut Scan::new(&policy)?;
 
     let mut set = placed_inputs(scan, &inputs.iter().collect::<Vec<_>>(), files, None)?;
@@ -54,9 +54,9 @@ pub(super) fn plan(request: &JobRequest, files: &JobFiles<'_>) -> Result<Project
         set.make_executable(path);
     }
 
-    let mut plan = ProjectPlan::default();
+    let mut selection = Selection::default();
     for (path, set) in [(&b""[..], set), (CHUNK_FILES_PATH, chunk_set(scan, files)?)] {
-        plan.trees.push(PlannedTree {
+        selection.trees.push(SelectedTree {
             path: path.to_vec(),
             root: here.path.clone(),
             set,
@@ -64,26 +64,27 @@ pub(super) fn plan(request: &JobRequest, files: &JobFiles<'_>) -> Result<Project
         });
     }
 
-    let can_mount = request.image.is_none() && request.cwd.is_none();
-    let can_place = request.cwd.is_none() && can_be_covered(&here.path);
+    let has_cwd = files.job.mode.files.has_cwd();
+    let can_mount = files.job.request.image.is_none() && !has_cwd;
+    let can_place = !has_cwd && can_be_covered(&here.path);
     if files.chunks.needs_own_path && !(can_mount && can_place) {
         return Err(unreachable_files());
     }
     if can_place && (has_project_dir || files.chunks.needs_own_path) {
-        plan.project.project_dir = Some(Text::from(&here.path).0);
+        selection.project.project_dir = Some(Text::from(&here.path).0);
         let alias = here.typed.iter().filter(|_| can_mount);
         let mounts = alias.map(|alias| mount(alias, MountKind::ProjectDir));
-        plan.project.mounts.extend(mounts);
+        selection.project.mounts.extend(mounts);
     }
 
     let own = files.chunks.at_own_paths.iter();
-    let outside = own.filter(|path| here.in_project_dir(path, &here.path).is_none());
+    let outside = own.filter(|path| here.relative(path).is_none());
     let directories = chunk_directories(&outside.cloned().collect::<Vec<_>>(), can_mount)?;
     let mounts = directories
         .iter()
         .map(|it| mount(it, MountKind::ChunkFiles));
-    plan.project.mounts.extend(mounts);
-    Ok(plan)
+    selection.project.mounts.extend(mounts);
+    Ok(selection)
 }
 
 /// The input for a program with a relative path, unless another input provides it.
@@ -94,7 +95,7 @@ fn program_input(
     let Some(path) = &files.command.local_program else {
         return Ok(None);
     };
-    let Some(inner) = files.here.in_project_dir(path, &files.here.path) else {
+    let Some(inner) = files.here.relative(path) else {
         let message = format!(
             "the program {} is outside the project directory, and the job has no workspace",
             path.display()
@@ -118,7 +119,7 @@ fn program_input(
 fn chunk_set(scan: &mut Scan<'_>, files: &JobFiles<'_>) -> Result<FileSet, Failure> {
     let mut set = FileSet::default();
     for path in &files.chunks.sources {
-        let place = match files.here.in_project_dir(path, &files.here.path) {
+        let place = match files.here.relative(path) {
             Some(inner) => FilePlace::Inside(inner.to_owned()),
             None => FilePlace::Outside(path.clone()),
         };
@@ -129,7 +130,7 @@ fn chunk_set(scan: &mut Scan<'_>, files: &JobFiles<'_>) -> Result<FileSet, Failu
 
 /// Puts inputs at their paths in the working directory. If that is the `directory` of a workspace,
 /// the result is a layer.
-pub(crate) fn placed_inputs(
+pub(super) fn placed_inputs(
     scan: &mut Scan<'_>,
     inputs: &[&LocalInput],
     files: &JobFiles<'_>,
@@ -170,7 +171,7 @@ pub(crate) fn placed_inputs(
 
 /// Fails if two inputs take the same path, unless one is a part of the other anyway.
 fn check_places(inputs: &[&LocalInput], files: &JobFiles<'_>) -> Result<(), Failure> {
-    let stored = files.options.stored.iter();
+    let stored = files.job.inputs.stored_paths.iter();
     let mut taken: Vec<(&Path, Option<PathBuf>)> = stored.map(|to| (to.as_path(), None)).collect();
     for input in inputs
         .iter()
@@ -231,7 +232,7 @@ fn add(set: &mut FileSet, scan: &mut Scan<'_>, to: &Path, source: &Path) -> Resu
 
 /// Explains why the input `name` cannot be sent. The input is `entry`, contains it, or lies inside
 /// it.
-pub(crate) fn refusal(name: &str, entry: &LocalEntry) -> Failure {
+pub(super) fn refusal(name: &str, entry: &LocalEntry) -> Failure {
     let path = entry.path.display();
     if entry.verdict.is_ours || entry.is_own_secret() {
         return Failure::usage(format!(
@@ -254,7 +255,7 @@ pub(crate) fn refusal(name: &str, entry: &LocalEntry) -> Failure {
 /// The path that a consent prompt for this file would name, since the file may be one of a thousand
 /// rows.
 fn path_to_allow(entry: &LocalEntry) -> PathBuf {
-    let home = crate::workspace::places::home().filter(|home| entry.path.starts_with(home));
+    let home = places::home().filter(|home| entry.path.starts_with(home));
     let directory = entry.path.parent().filter(|it| can_be_covered(it));
     let root = home.as_deref().or(directory);
     let Some(root) = root.filter(|_| entry.needs_consent()) else {

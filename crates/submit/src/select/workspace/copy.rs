@@ -1,4 +1,4 @@
-//! Plans a job in copy mode, whose layers hold the whole project, its inputs, and nothing else.
+//! Selects the files of a job in copy mode, whose layers hold the whole project, its inputs, and nothing else.
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -7,9 +7,11 @@ use std::path::{Path, PathBuf};
 use client::escape::quoted;
 use client::quantity::size_text;
 use client::report::Failure;
+use client::request::Text;
 use job::can_be_covered;
+use wire::workspace::{JobWorkspace, LAYERS_PATH, ROWS_LAYER_PATH};
 
-use super::{BUDGET, WorkspacePlanner};
+use super::{BUDGET, WorkspaceSelector};
 use crate::local::LocalInput;
 use crate::workspace::kinds::PathKind;
 use crate::workspace::parts::divide;
@@ -19,7 +21,7 @@ use crate::workspace::software::{active_environments, is_environment};
 /// Beyond this number of roots, the root of the home stands for the directories in it.
 const ROOTS_IN_HOME_MAX: usize = 64;
 
-impl WorkspacePlanner<'_> {
+impl WorkspaceSelector<'_> {
     /// Stores the copy, and returns each directory that moves into it, with its real path.
     pub(super) fn store_copy(
         &mut self,
@@ -43,7 +45,12 @@ impl WorkspacePlanner<'_> {
             self.note_uncompared_environments(inputs);
         }
         self.store_inputs(inputs)?;
-        self.store_rows()?;
+
+        // A chunk gets only its own files of the rows' layer, but the whole project.
+        let rows = self.add_layer(ROWS_LAYER_PATH, self.project_dir, None);
+        let path = [LAYERS_PATH, b"project-rows"].concat();
+        let of_project = self.add_layer(&path, self.project_dir, None);
+        self.store_rows(rows, of_project)?;
         self.store_whole_project()?;
 
         let mut moved = Vec::from_iter(here.typed_project_dir(self.project_dir));
@@ -89,7 +96,7 @@ impl WorkspacePlanner<'_> {
         for input in BTreeSet::from_iter(missing.iter().map(|it| self.input_for(it))) {
             hint += &format!(" --input {}", quoted(input));
         }
-        if let Some(fix) = &self.files.options.sharing.mount_fix {
+        if let Some(fix) = &self.files.job.surroundings.sharing.mount_fix {
             hint += &format!("\n  To let workers mount your files, on their machines: {fix}");
         }
         Err(Failure::usage(format!(
@@ -104,7 +111,7 @@ impl WorkspacePlanner<'_> {
     fn note_missing_environments(&mut self, copied: &[PathBuf]) {
         for environment in active_environments() {
             if self.is_missing(&environment, copied) {
-                self.plan.notes.push(format!(
+                self.selection.notes.push(format!(
                     "the copy lacks your active environment. To copy it too, add --input {}",
                     quoted(&environment)
                 ));
@@ -123,7 +130,7 @@ impl WorkspacePlanner<'_> {
             let is_compared = compared.iter().any(|it| environment.starts_with(it));
             if is_environment(&environment) && self.kinds.is_in_place(&environment) && !is_compared
             {
-                self.plan.notes.push(format!(
+                self.selection.notes.push(format!(
                     "in copy mode, --cache does not notice changes to your environment. To \
                      compare it too, add --input {}",
                     quoted(&environment)
@@ -208,9 +215,18 @@ impl WorkspacePlanner<'_> {
         ))
     }
 
+    /// Adds what a worker needs to make the copy to the description of a workspace.
+    pub(super) fn describe_copy(&mut self, workspace: &mut JobWorkspace, inputs: &[&LocalInput]) {
+        for path in self.linked_in_copy(inputs) {
+            workspace.in_place.push(Text::from(path).0);
+        }
+        workspace.environments = self.relocated();
+        self.selection.left_out = self.left_out_of_copy();
+    }
+
     /// The shared inputs and directories of rows. A symlink in the copy leads to each, so that
     /// relative paths such as `../data` work.
-    pub(super) fn linked_in_copy(&self, inputs: &[&LocalInput]) -> BTreeSet<PathBuf> {
+    fn linked_in_copy(&self, inputs: &[&LocalInput]) -> BTreeSet<PathBuf> {
         let here = self.files.here;
         let relative = inputs.iter().filter(|input| input.path.is_relative());
         let mut paths = BTreeSet::from_iter(relative.map(|input| here.absolute(&input.path)));
@@ -225,7 +241,7 @@ impl WorkspacePlanner<'_> {
     }
 
     /// The private files and directories that the copy does not have.
-    pub(super) fn left_out_of_copy(&self) -> Vec<String> {
+    fn left_out_of_copy(&self) -> Vec<String> {
         let entries = self.scan.ids().map(|id| &self.scan[id]);
         let left = entries.filter(|entry| {
             let is_asked = entry.metadata.is_dir() && entry.verdict.rule == Rule::Ask;
@@ -235,7 +251,7 @@ impl WorkspacePlanner<'_> {
     }
 
     /// The copied files and directories whose text is adapted to the path of the copy.
-    pub(super) fn relocated(&self) -> Vec<Vec<u8>> {
+    fn relocated(&self) -> Vec<Vec<u8>> {
         let mut paths = self.environments.clone();
         // The `.git` of a worktree is a file with the absolute path of its repository.
         if self.wanted.repository.is_some() {

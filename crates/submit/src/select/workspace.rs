@@ -1,4 +1,4 @@
-//! Plans the workspace of a job: its roots, and the layers that are stored before the job is
+//! Selects the workspace of a job: its roots, and the layers that are stored before the job is
 //! acknowledged.
 
 mod copy;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use client::report::Failure;
 use client::request::Text;
-use client::{JobRequest, ZG_IGNORE};
+use client::{FileSet, JobRequest, ZG_IGNORE};
 use job::{TMP_DIRECTORIES, can_be_covered, is_in_tmp};
 use wire::job::MountKind;
 use wire::workspace::{
@@ -21,11 +21,11 @@ use wire::workspace::{
 };
 
 use super::plain::placed_inputs;
-use super::{JobFiles, PlannedTree, ProjectPlan, mount};
+use super::{JobFiles, ObservedJob, SelectedTree, Selection, mount};
 use crate::local::LocalInput;
+use crate::mode::{Delivery, FileMode, Mode};
 use crate::workspace::git;
 use crate::workspace::kinds::{PathKind, PathKinds};
-use crate::workspace::places::{home, project_of};
 use crate::workspace::policy::{Grants, UploadPolicy};
 use crate::workspace::records::{Hints, WorkspaceRecord, texts};
 use crate::workspace::rules::shipped_rules;
@@ -37,137 +37,123 @@ use wanted::WantedPaths;
 const ATTENDED_BUDGET: u64 = 32 << 20;
 const BUDGET: u64 = 256 << 20;
 
-struct PlannedLayer {
-    /// The layer's path among the job's inputs.
-    path: Vec<u8>,
-    /// The directory whose index has the hashes of the layer's files.
-    root: PathBuf,
-    title: Option<String>,
-}
-
-struct WorkspacePlanner<'a> {
+struct WorkspaceSelector<'a> {
     files: &'a JobFiles<'a>,
     request: &'a JobRequest,
+    mode: &'a Mode,
     wanted: &'a WantedPaths,
     scan: Scan<'a>,
     kinds: PathKinds,
     /// The real path of the project, or else of the current directory.
     project_dir: &'a Path,
-    layers: Vec<PlannedLayer>,
+    /// The layers, whose sets stay empty until the scan is complete.
+    layers: Vec<SelectedTree>,
     /// Bytes that may still be stored speculatively.
     budget: u64,
     /// The real paths of the stored environments.
     environments: Vec<PathBuf>,
-    plan: ProjectPlan,
+    selection: Selection,
 }
 
-/// Plans the workspace of a job. Returns `None` if the current directory is hidden.
-pub(crate) fn plan(
-    request: &JobRequest,
-    files: &JobFiles<'_>,
-) -> Result<Option<ProjectPlan>, Failure> {
-    let project = project_of(&files.here.path, home().as_deref());
+/// Selects the workspace of a job. Returns `None` if the current directory is hidden.
+pub(super) fn select(files: &JobFiles<'_>) -> Result<Option<Selection>, Failure> {
+    let project = files.here.project.as_ref();
     let has_zg_ignore = project.is_some_and(|project| project.join(ZG_IGNORE).exists());
-    plan_with(request, files, has_zg_ignore)
+    select_with(files, has_zg_ignore)
 }
 
-/// Like `plan`. See `Grants::has_zg_ignore`.
-fn plan_with(
-    request: &JobRequest,
-    files: &JobFiles<'_>,
-    has_zg_ignore: bool,
-) -> Result<Option<ProjectPlan>, Failure> {
+/// Like `select`. See `Grants::has_zg_ignore`.
+fn select_with(files: &JobFiles<'_>, has_zg_ignore: bool) -> Result<Option<Selection>, Failure> {
     let listed_at = node::Clock::new().wall();
+    let ObservedJob {
+        request,
+        surroundings,
+        mode,
+        ..
+    } = files.job;
     let directory = &files.here.path;
-    let mut wanted = WantedPaths::find(request, &files.command, directory);
-    let project_dir = wanted.project.clone().unwrap_or_else(|| directory.clone());
+    let project_dir = files.here.project_dir();
+    let wanted = WantedPaths::find(files);
 
     let words = request.command.iter().chain(&request.shell);
     let mut words: Vec<&[u8]> = words.map(|word| &word.0[..]).collect();
     words.push(directory.as_os_str().as_bytes());
-    let hints_name = Hints::name(files.options.computer, &project_dir, &words);
-    let mut hints = Hints::load(&hints_name);
-    let mut other_hints = Hints::of_others(&hints_name);
-    if !files.options.stores_little {
-        hints.extend(std::mem::take(&mut other_hints));
-    }
-    if request.image.is_none() {
-        wanted.add_own_environments(directory);
-    }
+    let hints_name = Hints::name(surroundings.computer, project_dir, &words);
 
-    let (own, placed) = sort_inputs(request, files, &project_dir);
-    let kinds = kinds_of(request, files, &wanted, &own);
+    let (own, placed) = sort_inputs(files);
+    let kinds = kinds_of(files, &wanted, &own);
     let grants = Grants {
         has_zg_ignore,
         ..grants_of(&wanted, files, &kinds)
     };
-    let policy = UploadPolicy::new(&files.options.rules, &grants);
+    let policy = UploadPolicy::new(&surroundings.rules, &grants);
 
-    let mut planner = WorkspacePlanner {
+    let mut selector = WorkspaceSelector {
         files,
         request,
+        mode,
         wanted: &wanted,
         scan: Scan::new(&policy)?,
         kinds,
-        project_dir: &project_dir,
+        project_dir,
         layers: Vec::new(),
-        budget: if files.options.stores_little {
+        budget: if mode.stores_little {
             ATTENDED_BUDGET
         } else {
             BUDGET
         },
         environments: Vec::new(),
-        plan: ProjectPlan::default(),
+        selection: Selection::default(),
     };
-    let found = planner.scan.follow(directory);
-    if request.cwd.is_none() && found.map_or(true, |id| planner.scan[id].is_hidden) {
+    let found = selector.scan.follow(directory);
+    if selector.has_snapshot() && found.map_or(true, |id| selector.scan[id].is_hidden) {
         return Ok(None);
     }
 
-    let roots = if files.is_copy {
-        planner.store_copy(&own)?
+    let (roots, served) = if mode.delivery == Delivery::Mount {
+        selector.store_early(&own, &hints_name)?;
+        selector.list_surroundings(&placed);
+        let roots = selector.roots();
+
+        let mut served = texts(roots.iter().map(|(_, real)| real));
+        served.extend(selector.has_snapshot().then(|| Text::from(project_dir)));
+        (roots, served)
     } else {
-        planner.store_early(&own, &hints, &other_hints)?;
-        planner.list_surroundings(&placed);
-        planner.roots()
+        // A copy needs no file requests, so its record allows none.
+        (selector.store_copy(&own)?, Vec::new())
     };
-    if let Some(error) = planner.scan.error.take() {
+    if let Some(error) = selector.scan.error.take() {
         return Err(error.into());
     }
     // Only the scan finds a `.zgignore` in a subdirectory.
-    if !has_zg_ignore && planner.scan.exposes_history() {
-        return plan_with(request, files, true);
+    if !has_zg_ignore && selector.scan.exposes_history() {
+        return select_with(files, true);
     }
 
-    // A copy needs no file requests, so its record allows none.
-    let mut served = texts(roots.iter().map(|(_, real)| real));
-    served.extend(request.cwd.is_none().then(|| Text::from(&project_dir)));
-    served.retain(|_| !files.is_copy);
     let record = WorkspaceRecord {
         grants,
         roots: served,
         hints: hints_name,
     };
-    let in_place = Vec::from_iter(planner.kinds.tops(PathKind::InPlace).map(Path::to_owned));
+    let in_place = Vec::from_iter(selector.kinds.tops(PathKind::InPlace).map(Path::to_owned));
     let origin = WorkspaceOrigin {
-        computer: files.options.computer,
+        computer: surroundings.computer,
         name: node::directory::host_name(),
-        grants: record.save()?,
+        grants: record.hash(),
         listed_at,
         git_commit: wanted.project.as_deref().and_then(git::head),
-        file_systems: files.options.sharing.evidence_for(&in_place),
+        file_systems: surroundings.sharing.evidence_for(&in_place),
     };
-    planner.finish(&roots, origin, &own, &placed).map(Some)
+    selector.selection.record = Some(record);
+    selector.finish(&roots, origin, &own, &placed).map(Some)
 }
 
 /// Returns the inputs that keep their paths, and the inputs that get a new path in the working
 /// directory.
-fn sort_inputs<'a>(
-    request: &JobRequest,
-    files: &JobFiles<'a>,
-    project_dir: &Path,
-) -> (Vec<&'a LocalInput>, Vec<&'a LocalInput>) {
-    files.options.inputs.iter().partition(|input| {
+fn sort_inputs<'a>(files: &JobFiles<'a>) -> (Vec<&'a LocalInput>, Vec<&'a LocalInput>) {
+    let request = files.job.request;
+    let project_dir = files.here.project_dir();
+    files.job.inputs.local.iter().partition(|input| {
         let real = input.path.canonicalize().unwrap_or_default();
         let is_of_worker = request.host_tmp && is_in_tmp(&real);
         let can_appear = request.image.is_none() && can_be_covered(&real) && !is_of_worker;
@@ -177,21 +163,20 @@ fn sort_inputs<'a>(
 
 /// Adds the job's own paths to the workspace: the project wherever it is, and the home, inputs and
 /// software unless they are shared.
-fn kinds_of(
-    request: &JobRequest,
-    files: &JobFiles<'_>,
-    wanted: &WantedPaths,
-    inputs: &[&LocalInput],
-) -> PathKinds {
-    let mut kinds = files.kinds.clone();
+fn kinds_of(files: &JobFiles<'_>, wanted: &WantedPaths, inputs: &[&LocalInput]) -> PathKinds {
+    let ObservedJob { request, mode, .. } = files.job;
+    let mut kinds = mode.kinds.clone();
     if request.image.is_some() {
         return kinds;
     }
 
     let here = files.here;
-    let project_dir = wanted.project.as_ref().unwrap_or(&here.path);
-    if request.cwd.is_none() {
-        for path in [project_dir].into_iter().chain(&wanted.repository) {
+    let project_dir = here.project_dir();
+    if mode.files == FileMode::Snapshot {
+        for path in [project_dir]
+            .into_iter()
+            .chain(wanted.repository.as_deref())
+        {
             kinds.set(path, PathKind::Workspace);
         }
     }
@@ -242,7 +227,12 @@ fn grants_of(wanted: &WantedPaths, files: &JobFiles<'_>, kinds: &PathKinds) -> G
     grants
 }
 
-impl WorkspacePlanner<'_> {
+impl WorkspaceSelector<'_> {
+    /// True unless chunks run in the current directory itself.
+    fn has_snapshot(&self) -> bool {
+        self.mode.files == FileMode::Snapshot
+    }
+
     /// True if a real path is in the workspace. The project directory is, even if it cannot keep
     /// its path.
     fn contains(&self, path: &Path) -> bool {
@@ -259,9 +249,10 @@ impl WorkspacePlanner<'_> {
     }
 
     fn add_layer(&mut self, path: &[u8], root: &Path, title: Option<String>) -> usize {
-        self.layers.push(PlannedLayer {
+        self.layers.push(SelectedTree {
             path: path.to_vec(),
             root: root.to_owned(),
+            set: FileSet::layer(),
             title,
         });
         self.layers.len() - 1
@@ -305,10 +296,10 @@ impl WorkspacePlanner<'_> {
 
         let targets = placed.iter().map(|input| &input.to);
         let targets = targets
-            .chain(&files.options.stored)
+            .chain(&files.job.inputs.stored_paths)
             .chain(&files.chunks.targets);
         let mut targets: BTreeSet<PathBuf> = targets.map(|to| files.here.path.join(to)).collect();
-        targets.extend(files.options.built.iter().map(|it| it.path().to_owned()));
+        targets.extend(files.job.inputs.built.iter().map(|it| it.path().to_owned()));
         if let Some(home) = self.private_home() {
             targets.extend(shipped_rules().iter().map(|(_, inner)| home.join(inner)));
         }
@@ -364,7 +355,7 @@ impl WorkspacePlanner<'_> {
         origin: WorkspaceOrigin,
         inputs: &[&LocalInput],
         placed: &[&LocalInput],
-    ) -> Result<ProjectPlan, Failure> {
+    ) -> Result<Selection, Failure> {
         let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec();
         let here = self.files.here;
         let roots = roots.iter().map(|(path, real)| WorkspaceRoot {
@@ -377,7 +368,7 @@ impl WorkspacePlanner<'_> {
         });
 
         let mut workspace = JobWorkspace {
-            project_dir: self.request.cwd.is_none().then(|| bytes(self.project_dir)),
+            project_dir: self.has_snapshot().then(|| bytes(self.project_dir)),
             subdirectory: bytes(
                 here.path
                     .strip_prefix(self.project_dir)
@@ -392,13 +383,8 @@ impl WorkspacePlanner<'_> {
             inputs: Vec::new(),
             origin,
         };
-        if self.files.is_copy {
-            let linked = self.linked_in_copy(inputs);
-            workspace
-                .in_place
-                .extend(linked.iter().map(|path| bytes(path)));
-            workspace.environments = self.relocated();
-            self.plan.left_out = self.left_out_of_copy();
+        if self.mode.delivery != Delivery::Mount {
+            self.describe_copy(&mut workspace, inputs);
         } else if self.is_live() {
             workspace.environments = self.private_environments().map(bytes).collect();
             let inputs = self.snapshot_inputs(inputs, placed)?;
@@ -406,7 +392,7 @@ impl WorkspacePlanner<'_> {
         }
 
         let has_image = self.request.image.is_some();
-        let project = &mut self.plan.project;
+        let project = &mut self.selection.project;
         project.workspace = Some(workspace);
         project.interpreters.clone_from(&self.wanted.interpreters);
         if !self.wanted.used.is_empty() {
@@ -424,17 +410,15 @@ impl WorkspacePlanner<'_> {
         }
 
         self.add_trees(placed)?;
-        Ok(self.plan)
+        Ok(self.selection)
     }
 
     fn add_trees(&mut self, placed: &[&LocalInput]) -> Result<(), Failure> {
         let directory = self
-            .request
-            .cwd
-            .is_none()
+            .has_snapshot()
             .then_some(self.files.here.path.as_path());
         let set = placed_inputs(&mut self.scan, placed, self.files, directory)?;
-        self.plan.trees.push(PlannedTree {
+        self.selection.trees.push(SelectedTree {
             path: directory.map_or(Vec::new(), |_| [LAYERS_PATH, b"placed"].concat()),
             root: self.project_dir.to_owned(),
             set,
@@ -442,25 +426,25 @@ impl WorkspacePlanner<'_> {
         });
 
         self.add_layer(LISTING_LAYER_PATH, self.project_dir, None);
-        let is_outside = |path: &Path| self.files.is_copy || !self.contains(path);
+        let is_outside =
+            |path: &Path| self.mode.delivery != Delivery::Mount || !self.contains(path);
         let sets = self.scan.to_layers(self.layers.len(), &is_outside)?;
 
         let program = self.files.command.local_program.as_ref();
         let program = program.and_then(|path| path.canonicalize().ok());
-        for (layer, mut set) in std::mem::take(&mut self.layers).into_iter().zip(sets) {
-            if let Some(inner) = program.as_ref().and_then(|it| it.strip_prefix("/").ok()) {
-                set.make_executable(inner);
+        for (layer, set) in self.layers.iter_mut().zip(sets) {
+            layer.set = set;
+            if let Some(inner) = program
+                .as_ref()
+                .and_then(|path| path.strip_prefix("/").ok())
+            {
+                layer.set.make_executable(inner);
             }
             if layer.path == PROJECT_LAYER_PATH {
-                set.expect_edits();
+                layer.set.expect_edits();
             }
-            self.plan.trees.push(PlannedTree {
-                path: layer.path,
-                root: layer.root,
-                set,
-                title: layer.title,
-            });
         }
+        self.selection.trees.append(&mut self.layers);
         Ok(())
     }
 }

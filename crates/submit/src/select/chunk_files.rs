@@ -4,16 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
-use client::JobRequest;
 use client::report::Failure;
 use client::request::Text;
 use job::{ChunkValues, RowUrl, TableRow, TemplateNames, can_be_covered, is_url};
 use wire::job::{ChunkInput, STDIN_PATH};
 use wire::path::{as_path, check_path};
 
+use super::ObservedJob;
 use super::overlap::{PlacedSource, Placing, SharedInputs, check_named_file};
-use super::{Here, LocalOptions};
-use crate::table::LocalRows;
+use crate::surroundings::Here;
 use crate::url::split_target;
 use crate::workspace::places::lift;
 
@@ -22,7 +21,7 @@ use crate::workspace::places::lift;
 const DIRECTORIES_MAX: usize = 64;
 
 #[derive(Default)]
-pub(crate) struct ChunkFiles {
+pub(super) struct ChunkFiles {
     pub inputs: Vec<ChunkInput>,
     /// The absolute paths of the files and directories of all chunks.
     pub sources: BTreeSet<PathBuf>,
@@ -39,24 +38,21 @@ pub(crate) struct ChunkFiles {
 }
 
 impl ChunkFiles {
-    pub(super) fn find(
-        request: &JobRequest,
-        rows: &LocalRows,
-        options: &LocalOptions,
-        here: &Here,
-        has_workspace: bool,
-    ) -> Result<Self, Failure> {
-        let inputs = inputs_of(request, rows, options)?;
-        let shared = SharedInputs::new(options, here, has_workspace);
+    pub(super) fn find(job: ObservedJob<'_>) -> Result<Self, Failure> {
+        let here = &job.surroundings.here;
+        let has_workspace = job.mode.files.wants_workspace();
+        let inputs = inputs_of(job);
+        let shared = SharedInputs::new(job.inputs, here, has_workspace);
 
         let mut found = Self::default();
-        rows.for_each(if inputs.is_empty() { 0 } else { u64::MAX }, |values| {
+        let count = if inputs.is_empty() { 0 } else { u64::MAX };
+        job.rows.for_each(count, |values| {
             let mut placed = Vec::new();
             for input in &inputs {
                 let Some(url) = RowUrl::of(input, values) else {
                     let path = values.argument(&input.path);
                     let to = input.to.as_ref().map(|to| values.argument(to));
-                    if to.is_none() && options.is_only_on_workers(request, as_path(&path)) {
+                    if to.is_none() && job.inputs.is_only_on_workers(as_path(&path)) {
                         continue;
                     }
                     found.add(as_path(&path), to.as_deref(), here)?;
@@ -68,7 +64,7 @@ impl ChunkFiles {
 
                 found.add_url(&url)?;
                 if has_workspace && url.base.is_some() {
-                    check_named_file(request, values, &url, here)?;
+                    check_named_file(job.request, values, &url, here)?;
                 }
                 placed.push(PlacedSource {
                     to: here.absolute(as_path(&url.to)),
@@ -112,7 +108,7 @@ impl ChunkFiles {
         }
 
         let source = here.absolute(path);
-        let inner = here.in_project_dir(&source, &here.path);
+        let inner = here.relative(&source);
         if inner == Some(Path::new("")) {
             return Err(refused(path, "is empty, or the whole project directory")
                 .hint("To send the directory to all chunks: --input ."));
@@ -149,19 +145,19 @@ fn refused(path: &Path, why: &str) -> Failure {
     Failure::usage(format!("the input '{}' of a chunk {why}", path.display()))
 }
 
-fn inputs_of(
-    request: &JobRequest,
-    rows: &LocalRows,
-    options: &LocalOptions,
-) -> Result<Vec<ChunkInput>, Failure> {
-    let mut inputs: Vec<ChunkInput> = options.chunk_inputs.iter().map(parse).collect();
-    inputs.extend(options.chunk_stdin.iter().map(|word| ChunkInput {
+fn inputs_of(job: ObservedJob<'_>) -> Vec<ChunkInput> {
+    let rows = job.rows;
+    let mut inputs: Vec<ChunkInput> = job.inputs.of_chunks.iter().map(parse).collect();
+    inputs.extend(job.inputs.stdin_of_chunks.iter().map(|word| ChunkInput {
         path: word.0.clone(),
         to: Some(STDIN_PATH.into()),
     }));
 
     // With a shared directory, the workers have these files.
-    let local = rows.file_columns.iter().filter(|_| request.cwd.is_none());
+    let local = rows
+        .file_columns
+        .iter()
+        .filter(|_| !job.mode.files.has_cwd());
     for column in local.chain(&rows.url_columns) {
         let input = ChunkInput {
             path: format!("{{{column}}}").into(),
@@ -176,12 +172,11 @@ fn inputs_of(
             inputs.push(input);
         }
     }
-
-    Ok(inputs)
+    inputs
 }
 
 /// Returns the directories outside the project directory in which chunks find their files.
-pub(crate) fn chunk_directories(
+pub(super) fn chunk_directories(
     outside: &[PathBuf],
     can_mount: bool,
 ) -> Result<BTreeSet<PathBuf>, Failure> {
@@ -207,7 +202,7 @@ pub(crate) fn chunk_directories(
     Ok(directories)
 }
 
-pub(crate) fn unreachable_files() -> Failure {
+pub(super) fn unreachable_files() -> Failure {
     let message = "in an image, with --cwd, or from this directory, a chunk cannot get a file at an \
                    absolute path or above its own";
     Failure::usage(message)
