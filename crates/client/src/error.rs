@@ -132,7 +132,7 @@ impl ClientError {
         }
     }
 
-    pub(crate) fn not_storable(path: &Path, why: String) -> Self {
+    pub fn not_storable(path: &Path, why: String) -> Self {
         Self::NotStorable {
             path: path.to_owned(),
             why,
@@ -140,7 +140,7 @@ impl ClientError {
     }
 
     /// Returns the error for a file that changed between the walk of its directory and its upload.
-    pub(crate) fn changed(path: &Path) -> Self {
+    pub fn changed(path: &Path) -> Self {
         Self::not_storable(
             path,
             "the content changed while it was read; try again".into(),
@@ -229,7 +229,8 @@ impl From<ReadError> for ClientError {
     }
 }
 
-pub(crate) fn put_failed(error: PutError) -> ClientError {
+/// Converts the error of hashing or uploading a file.
+pub fn put_failed(error: PutError) -> ClientError {
     match error {
         PutError::Refused { code, detail } => ClientError::Refused {
             code,

@@ -22,18 +22,16 @@ pub mod results;
 
 pub use cluster::Cluster;
 pub use connection::{Connection, OnProgress, OnWaiting, Pacing, Patience, Position};
-pub use error::{ClientError, ReadError};
-pub use files::batch::{Staged, Trust};
-pub use files::hash_index::{HashIndex, ResultDirectories, cache_directory, replace_cached};
+pub use error::{ClientError, ReadError, put_failed};
+pub use files::batch::{BatchFile, Found, Staged, Trust};
 pub use files::read::ReadList;
 pub use files::retention::{Checked, FileCheck};
-pub use files::tree::{FileSet, IgnoreFiles, LocalTree, SymlinkRule, WalkRules, ZG_IGNORE};
 pub use files::upload::{InputSource, stage_reader};
 pub use jobs::directory::{directory_name, directory_of};
 pub use jobs::draft::{HINTS_LAYER_PATH, JobDraft};
 pub use jobs::fit::{FitCheck, FitRefusal};
 pub use jobs::graph::{GraphDraft, Resumption};
-pub use jobs::input_files::{FileContents, SentFiles, first_difference};
+pub use jobs::input_files::{FileContents, SeenFile, SentFiles, first_difference};
 pub use jobs::rerun::{Rerun, resubmit_command};
 pub use jobs::resume::NotResumable;
 pub use jobs::selector::{ChunkSelector, JobSelector, Selector, array_text, split_job};
@@ -48,7 +46,7 @@ pub use output::follow::{FollowedOutput, Follower, LiveEvent};
 pub use output::streams::{ChunkStream, Opened, Streams};
 pub use request::JobRequest;
 pub use results::{
-    Destination, Fetched, PartialOutputChoice, ResultDirectoryNames, ResultEntry, ResultPages,
-    ResultSelector, result_pages,
+    PartialOutputChoice, ResultDirectoryNames, ResultEntry, ResultPages, ResultSelector,
+    result_pages,
 };
 pub use stream::records;

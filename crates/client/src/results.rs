@@ -5,20 +5,17 @@
 //! directory. Nothing is stored in this form: the directory is composed from the records of the
 //! chunks, and from the index of each chunk's outputs.
 
-mod destination;
-mod fetch;
 mod index;
 mod listing;
 pub mod missing;
 mod names;
+mod read;
 mod running;
 mod selection;
 mod selector;
 mod shell_job;
 pub mod table;
 
-pub use destination::Destination;
-pub use fetch::Fetched;
 pub use listing::{PartialOutputChoice, ResultEntry, ResultPages, result_pages};
 pub use names::ResultDirectoryNames;
 pub use selection::{Selection, results_parser};

@@ -2,10 +2,13 @@
 //! to a URL. The content of a local file is never lost without `--force`.
 
 mod check;
+mod destination;
 mod directory;
 mod merged;
 mod plan;
 mod to_url;
+mod tree;
+mod write;
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -22,6 +25,7 @@ pub use check::check_target;
 use directory::LocalResults;
 use merged::MergedResults;
 pub use to_url::{check_selection, submit_writes};
+pub use tree::get_tree;
 
 #[derive(Clone, Copy)]
 pub struct DownloadOptions {

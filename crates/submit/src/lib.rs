@@ -12,6 +12,7 @@ mod resume;
 mod select;
 mod surroundings;
 pub mod table;
+pub mod tree;
 pub mod url;
 pub mod workspace;
 

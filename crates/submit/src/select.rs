@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use client::JobRequest;
 use client::report::{Failure, Notes};
 use client::request::Text;
-use client::{FileSet, JobRequest};
 use content::PathPattern;
 use job::without_dots;
 use wire::job::{JobMount, MountKind, Project};
@@ -24,6 +24,7 @@ use crate::environment::Environment;
 use crate::mode::Mode;
 use crate::surroundings::{Here, Inputs, Surroundings};
 use crate::table::LocalRows;
+use crate::tree::FileSet;
 use crate::workspace::policy::Grants;
 use crate::workspace::records::WorkspaceRecord;
 use chunk_files::ChunkFiles;

@@ -5,19 +5,19 @@ use crate::Connection;
 impl Connection {
     /// Begins a transfer of several files. Until `end_transfer`, progress is reported relative to
     /// `total` bytes.
-    pub(crate) fn begin_transfer(&mut self, total: u64) {
+    pub fn begin_transfer(&mut self, total: u64) {
         self.transfer = Some((0, total));
     }
 
     /// Counts the bytes of a finished file of the current transfer.
-    pub(crate) fn add_transferred(&mut self, bytes: u64) {
+    pub fn add_transferred(&mut self, bytes: u64) {
         if let Some((transferred, _)) = &mut self.transfer {
             *transferred += bytes;
             self.report_progress(0, None);
         }
     }
 
-    pub(crate) fn end_transfer(&mut self) {
+    pub fn end_transfer(&mut self) {
         self.transfer = None;
     }
 

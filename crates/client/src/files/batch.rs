@@ -55,6 +55,21 @@ pub struct Staged {
     pub parts_length: Option<u64>,
 }
 
+impl Staged {
+    /// Describes a whole file that is neither a tree nor executable.
+    pub fn whole(hash: Hash, length: u64) -> Self {
+        Self {
+            file: FileId::of(hash),
+            hash,
+            length,
+            piece: None,
+            executable: false,
+            is_tree: false,
+            parts_length: None,
+        }
+    }
+}
+
 /// Whether files that are stored already have to be verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {
@@ -66,15 +81,15 @@ pub enum Trust {
 
 /// A file to store.
 #[derive(Clone, Copy)]
-pub(crate) struct BatchFile<'a> {
-    pub(crate) staged: Staged,
+pub struct BatchFile<'a> {
+    pub staged: Staged,
     /// If the file is a tree, the files that it lists.
-    pub(crate) parts: &'a [FileId],
+    pub parts: &'a [FileId],
 }
 
 /// The state of a file in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Found {
+pub enum Found {
     Nowhere,
     /// The masters have a record of the file, but it has to be uploaded again.
     Recorded,
@@ -115,7 +130,7 @@ struct PutBatch {
 impl Connection {
     /// Stores the files that are not stored yet, and returns which of them were new to the masters.
     /// `source` opens a file. If a file is a tree, `parts` are the files that it lists.
-    pub(crate) fn store_each(
+    pub fn store_each(
         &mut self,
         files: &[Staged],
         parts: &[FileId],
@@ -146,7 +161,7 @@ impl Connection {
     }
 
     /// Determines which files are stored, with one claim per file and a single query to storage.
-    pub(crate) fn find_each(
+    pub fn find_each(
         &mut self,
         files: &[BatchFile<'_>],
         trust: Trust,
@@ -189,7 +204,7 @@ impl Connection {
 
     /// Uploads and records the files at the indexes `wanted`. A tree must come after its parts,
     /// unless those are stored.
-    pub(crate) fn upload_batch(
+    pub fn upload_batch(
         &mut self,
         files: &[BatchFile<'_>],
         wanted: &[usize],

@@ -7,6 +7,7 @@
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom, Write};
 
+use content::tree::{SIZE_MAX, Tree};
 use content::{Download, FetchError, RangeCheck, StoredRange};
 use wire::limit::BLOCK_SIZE;
 use wire::record::NodeRecord;
@@ -97,6 +98,17 @@ impl Connection {
         let mut bytes = Vec::new();
         self.read_to(address, &mut bytes)?;
         Ok(bytes)
+    }
+
+    /// Reads a stored tree.
+    pub fn tree(&mut self, file: FileId, length: u64) -> Result<Tree<Vec<u8>>, ClientError> {
+        if length > SIZE_MAX {
+            return Err(ClientError::Protocol(format!(
+                "a tree has {length} bytes, the limit is {SIZE_MAX}"
+            )));
+        }
+        let bytes = self.read_bytes(FileAddress { file, piece: None })?;
+        Tree::decode(bytes).map_err(|error| ClientError::Protocol(format!("{file}: {error}")))
     }
 
     /// Completes `part`, an interrupted download, and returns the file's length. The download

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use content::Source;
-use wire::{FileAddress, FileClass, FileId, Hash};
+use wire::{FileAddress, FileClass};
 
 use super::batch::{Staged, Trust};
 use crate::error::{file_unknown, put_failed};
@@ -37,7 +37,7 @@ impl Connection {
                     .mode();
                 Ok(Staged {
                     executable: mode & 0o111 != 0,
-                    ..whole(hash, content.length())
+                    ..Staged::whole(hash, content.length())
                 })
             }
             InputSource::Stored(address) => {
@@ -59,7 +59,7 @@ impl Connection {
                     piece,
                     is_tree,
                     parts_length,
-                    ..whole(record.hash, record.length)
+                    ..Staged::whole(record.hash, record.length)
                 })
             }
         }
@@ -106,19 +106,6 @@ impl Connection {
 pub fn stage_reader(reader: impl Read) -> Result<(Source, Staged), ClientError> {
     let mut content = Source::of_reader(reader).map_err(put_failed)?;
     let hash = content.hash().map_err(put_failed)?;
-    let staged = whole(hash, content.length());
+    let staged = Staged::whole(hash, content.length());
     Ok((content, staged))
-}
-
-/// Describes a whole file that is neither a tree nor executable.
-pub(crate) fn whole(hash: Hash, length: u64) -> Staged {
-    Staged {
-        file: FileId::of(hash),
-        hash,
-        length,
-        piece: None,
-        executable: false,
-        is_tree: false,
-        parts_length: None,
-    }
 }

@@ -46,7 +46,7 @@ pub struct SentFiles {
 
 /// The entry that a chunk saw at a path.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum SeenFile {
+pub enum SeenFile {
     Stored { length: u64, hash: Hash },
     Listed { length: u64, modified: EntryTime },
     Symlink { target: Hash },
@@ -196,7 +196,7 @@ impl SentFiles {
     }
 
     /// Returns the entry that the chunk with this index saw at the path of its result `name`.
-    pub(crate) fn seen(&self, index: u32, name: &[u8]) -> Option<SeenFile> {
+    pub fn seen(&self, index: u32, name: &[u8]) -> Option<SeenFile> {
         if let Some(workspace) = &self.spec.project.workspace {
             let outside = name.strip_prefix(wire::workspace::OUTSIDE_RESULTS);
             return match outside {
@@ -222,7 +222,7 @@ impl SentFiles {
     }
 
     /// Returns the file or symlink that the job saw at a real path of its workspace.
-    pub(crate) fn seen_at(&self, path: &Path) -> Option<SeenFile> {
+    pub fn seen_at(&self, path: &Path) -> Option<SeenFile> {
         let node = self.workspace.find(path).node()?;
         let at = match self.workspace.content(&node) {
             NodeContent::Known(at) => at,

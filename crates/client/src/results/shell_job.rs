@@ -11,7 +11,6 @@ use wire::stream::ClientStdin;
 use wire::{EntryKind, bytes_text};
 
 use crate::error::{file_unknown, put_failed};
-use crate::files::upload::whole;
 use crate::{ClientError, Connection, JobDraft, ReadError, Rerun, ResultEntry, Staged};
 
 /// Replaces the entry point of an image.
@@ -103,7 +102,7 @@ impl Connection {
             piece: place.piece,
             executable,
             file: place.file,
-            ..whole(record.hash, record.length)
+            ..Staged::whole(record.hash, record.length)
         })
     }
 
@@ -125,7 +124,7 @@ impl Connection {
             .map_err(|error| ClientError::local("a temporary file", error))?
             .len();
         let mut content = Source::new(vec![SourcePart::Open { file, length }]);
-        let staged = whole(content.hash().map_err(put_failed)?, length);
+        let staged = Staged::whole(content.hash().map_err(put_failed)?, length);
         self.store(content, &staged)?;
         Ok(staged)
     }

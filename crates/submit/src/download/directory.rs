@@ -17,17 +17,18 @@ use std::sync::Arc;
 use client::escape::{printable, quoted};
 use client::jobs::selection::find_chunk;
 use client::report::{Failure, Notes, listed};
-use client::{
-    ClientError, Connection, Destination, Fetched, ResultDirectories, ResultEntry, directory_of,
-};
+use client::{ClientError, Connection, ResultEntry, directory_of};
 use content::DirectoryHandle;
 use wire::path::as_path;
 use wire::record::JobRecord;
 
+use super::destination::Destination;
 use super::merged::{CACHE_TAG, MergedResults};
 use super::plan::{Creator, Plan, Planner, own_directory};
+use super::write::Fetched;
 use super::{DownloadOptions, Summary};
 use crate::local::umask;
+use crate::tree::ResultDirectories;
 
 /// The local directory for results. It is created when the first result is written.
 pub(super) struct LocalResults {

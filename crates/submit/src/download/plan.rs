@@ -7,11 +7,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use client::{Connection, Destination, Fetched, ReadError, ResultEntry, SentFiles};
+use client::{Connection, ReadError, ResultEntry, SentFiles};
 use wire::path::{as_path, check_path};
 use wire::workspace::{DELETED_RESULTS, JobWorkspace, OUTSIDE_RESULTS, SHADOWED_FILES};
 use wire::{EntryKind, bytes_text};
 
+use super::destination::Destination;
+use super::write::{Fetched, fetch_results};
 use crate::workspace::protected::{ProtectedPaths, is_control_file, symlink_stays_in};
 
 /// The changes for one page. The paths to change are relative to the destination if they are inside
@@ -300,7 +302,7 @@ impl Plan {
 
         for (results, is_refreshed) in [(&self.refreshed, true), (&self.own, false)] {
             destination.is_refreshed = is_refreshed;
-            connection.fetch_results(results, destination, fetched)?;
+            fetch_results(connection, results, destination, fetched)?;
         }
         Ok(())
     }

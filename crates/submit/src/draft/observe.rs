@@ -1,8 +1,8 @@
 //! Looks at everything that a request refers to, on this computer and in the cluster.
 
+use client::JobRequest;
 use client::report::Failure;
 use client::request::{After, Begin, CacheChoice, Text};
-use client::{JobRequest, ResultDirectories};
 use job::{TemplateNames, is_url, split_template};
 use node::file_systems::{MountTable, top_directories};
 use wire::path::as_path;
@@ -14,6 +14,7 @@ use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
 use crate::mode::{Caller, Submission, is_paid};
 use crate::surroundings::{Here, Inputs, Surroundings};
 use crate::table::LocalRows;
+use crate::tree::ResultDirectories;
 use crate::url::check_destination;
 use crate::workspace::sharing::Sharing;
 use crate::workspace::{UserRules, computer_id};

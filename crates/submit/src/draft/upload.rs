@@ -7,7 +7,7 @@ use client::escape::quoted;
 use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
-use client::{HashIndex, InputSource, JobRequest, LocalTree, Staged, json, stage_reader};
+use client::{InputSource, JobRequest, Staged, json, stage_reader};
 use wire::ErrorCode;
 use wire::job::Project;
 use wire::workspace::LISTING_LAYER_PATH;
@@ -16,6 +16,7 @@ use super::DraftBuilder;
 use crate::local::{is_stdin, source};
 use crate::mode::has_project_dir;
 use crate::select::{SelectedTree, Selection};
+use crate::tree::{HashIndex, LocalTree, put_trees};
 
 /// A tree or a layer whose files have been hashed.
 pub(super) struct ReadTree {
@@ -176,7 +177,7 @@ impl DraftBuilder<'_> {
         let mut trees: Vec<_> = self.trees.iter_mut().map(|read| &mut read.tree).collect();
         let planned: Vec<Staged> = trees.iter().map(|tree| tree.staged()).collect();
         self.connection.on_progress = self.notes.transfer_progress(self.connection.clock());
-        let are_new = self.connection.put_trees(&mut trees)?;
+        let are_new = put_trees(self.connection, &mut trees)?;
 
         let mut sent = Vec::new();
         for ((ReadTree { tree, title }, planned), is_new) in

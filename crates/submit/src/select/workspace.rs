@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use client::JobRequest;
 use client::report::Failure;
 use client::request::Text;
-use client::{FileSet, JobRequest, ZG_IGNORE};
 use job::{TMP_DIRECTORIES, can_be_covered, is_in_tmp};
 use wire::job::MountKind;
 use wire::workspace::{
@@ -24,6 +24,7 @@ use super::plain::placed_inputs;
 use super::{JobFiles, ObservedJob, SelectedTree, Selection, mount};
 use crate::local::LocalInput;
 use crate::mode::{Delivery, FileMode, Mode};
+use crate::tree::{FileSet, ZG_IGNORE};
 use crate::workspace::git;
 use crate::workspace::kinds::{PathKind, PathKinds};
 use crate::workspace::policy::{Grants, UploadPolicy};

@@ -14,10 +14,10 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 
 use client::report::Notes;
-use client::{cache_directory, replace_cached};
 use rustix::fs::{Access, access};
 
 use super::software::libraries;
+use crate::tree::{cache_directory, replace_cached};
 
 /// One process is started per this many modules, up to one for each CPU.
 const MODULES_PER_PROCESS: usize = 50;

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use job::can_be_covered;
 
+use crate::tree::cache_directory;
+
 /// The directory of the records, relative to the home. `XDG_STATE_HOME` is ignored, because it may
 /// differ between the shells and login nodes that serve a job.
 const RECORDS_PATH: &str = ".local/state/ziggurat/jobs";
@@ -34,7 +36,7 @@ pub(super) fn records_directory() -> Option<PathBuf> {
 
     let home = real_home().filter(is_own);
     let in_home = home.and_then(|home| create(home.join(RECORDS_PATH)));
-    in_home.or_else(|| create(client::cache_directory()?.join("jobs")))
+    in_home.or_else(|| create(cache_directory()?.join("jobs")))
 }
 
 /// The enclosing repository, or else the directory itself, unless that is too broad to be a

@@ -22,9 +22,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use client::ClientError;
 use client::cluster::known::KnownClusters;
 use client::request::Text;
-use client::{ClientError, IgnoreFiles};
 use content::workspace::{ENVIRONMENT_MARKS, is_part_of_venv};
 use job::{git_objects_of, looks_private};
 use node::file_systems::{MountTable, read_mounts};
@@ -37,6 +37,7 @@ use super::git::TrackedFiles;
 use super::places::records_directory;
 use super::rules::{Rule, UserRules, shipped_rules};
 use super::software::is_environment;
+use crate::tree::{IgnoreFiles, cache_directory};
 
 /// Files that mark a directory as belonging to a node or a client.
 const KEY_FILES: [&str; 3] = [
@@ -476,7 +477,7 @@ fn own_directories() -> impl Iterator<Item = PathBuf> {
         client::cluster::dev_notes::notes_dir(),
     ];
     let kernel = KERNEL_DIRECTORIES.map(PathBuf::from);
-    let own = settings.into_iter().chain(client::cache_directory());
+    let own = settings.into_iter().chain(cache_directory());
     let records = records_directory();
     own.chain(records).chain(others).chain(kernel)
 }

@@ -8,11 +8,11 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use client::ZG_IGNORE;
 use content::workspace::ENVIRONMENT_MARKS;
 use job::{is_of_system, without_dots};
 
 use super::rules::shipped_rules;
+use crate::tree::ZG_IGNORE;
 
 /// The environment variables that list directories with programs and libraries.
 const SEARCH_VARIABLES: [&str; 3] = ["PATH", "LD_LIBRARY_PATH", "PYTHONPATH"];

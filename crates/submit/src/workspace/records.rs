@@ -24,6 +24,7 @@ use wire::{Hash, JobId, WallTime};
 use super::places::{real_home, records_directory};
 use super::policy::Grants;
 use super::rules::{Rule, UserRules};
+use crate::tree::{cache_directory, replace_cached};
 
 /// Maximum number of a project's other commands whose hints are used.
 const OTHER_HINTS_MAX: usize = 8;
@@ -167,14 +168,14 @@ impl Hints {
     }
 
     pub(crate) fn load(name: &str) -> Self {
-        let hints = client::cache_directory().and_then(|cache| read(&cache.join(name)));
+        let hints = cache_directory().and_then(|cache| read(&cache.join(name)));
         hints.unwrap_or_default()
     }
 
     /// The hints of the other recent commands in the same project.
     pub(crate) fn of_others(name: &str) -> Self {
         let project = name.rsplit_once('-').map_or(name, |(project, _)| project);
-        let files = client::cache_directory().and_then(|it| fs::read_dir(it).ok());
+        let files = cache_directory().and_then(|it| fs::read_dir(it).ok());
 
         let mut found = Vec::new();
         for file in files.into_iter().flatten().flatten() {
@@ -208,8 +209,8 @@ impl Hints {
     pub(crate) fn add_to(self, name: &str) {
         let mut all = Self::load(name);
         all.extend(self);
-        if let Some(cache) = client::cache_directory() {
-            let _ = client::replace_cached(&cache.join(name), &to_json(&all));
+        if let Some(cache) = cache_directory() {
+            let _ = replace_cached(&cache.join(name), &to_json(&all));
         }
     }
 }

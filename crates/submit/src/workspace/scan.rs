@@ -13,8 +13,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::OnceLock;
 
+use client::ClientError;
 use client::report::Failure;
-use client::{ClientError, FileSet};
 use content::tree::{DEPTH_MAX, EntryState};
 use content::workspace::ENVIRONMENT_MARKS;
 use rustix::fs::FileType;
@@ -25,6 +25,7 @@ use super::parallel;
 use super::policy::{Scope, UploadPolicy, Verdict, is_own_secret};
 use super::rules::Rule;
 use super::software::is_apart_from_environment;
+use crate::tree::FileSet;
 
 /// Maximum number of symlinks that are followed in one path, as in Linux.
 const SYMLINKS_MAX: usize = 40;

@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use client::report::Failure;
-use client::{Connection, FileSet, HashIndex, LocalTree, Trust};
+use client::{Connection, Trust};
 use content::tree::EntryState;
 use content::workspace::{Found, NodeContent, Workspace};
 use wire::workspace::{FileRequest, JobWorkspace, WorkspaceUpload};
@@ -23,6 +23,7 @@ use super::records::{Decisions, Hints, Wait, WaitCause, WorkspaceRecord};
 use super::rules::{Rule, UserRules};
 use super::scan::{EntryId, Scan};
 use super::software::is_apart_from_environment;
+use crate::tree::{FileSet, HashIndex, LocalTree, put_tree};
 
 /// Once a job has received this many bytes of uploads, it needs consent even for files that are
 /// sent by default.
@@ -158,7 +159,7 @@ impl ServedJob {
     fn store(&self, connection: &mut Connection, set: FileSet) -> Result<wire::FileId, Failure> {
         let project_dir = self.spec.project_dir().unwrap_or(Path::new("/"));
         let mut tree = LocalTree::read(project_dir, set, &mut HashIndex::of_sent(project_dir))?;
-        connection.put_tree(&mut tree, Trust::Known)?;
+        put_tree(connection, &mut tree, Trust::Known)?;
         Ok(tree.staged().file)
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use client::Connection;
 use client::report::Failure;
 use content::tree::Tree;
+use submit::download::get_tree;
 
 /// Writes a tree as the new directory `path`, which appears only when it is complete.
 pub fn write_directory(
@@ -21,7 +22,7 @@ pub fn write_directory(
     let failed = |error: io::Error| Failure::unwritable(path, &error);
     let fresh = partial_path(path, &std::process::id().to_string());
     connection.catch_signals();
-    let written = connection.get_tree(tree, &fresh).map_err(Failure::from);
+    let written = get_tree(connection, tree, &fresh).map_err(Failure::from);
     let written = written.and_then(|()| std::fs::rename(&fresh, path).map_err(failed));
     if written.is_err() {
         // Ignore errors from the cleanup, so that the original error is reported.

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use client::quantity::parse_duration_ms;
 use client::report::Failure;
-use client::{Connection, FileSet, HashIndex, LocalTree, SymlinkRule, Trust, WalkRules, json};
+use client::{Connection, Trust, json};
 use submit::local::{TO_READ, refuse_url};
+use submit::tree::{FileSet, HashIndex, LocalTree, SymlinkRule, WalkRules, put_tree};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::FileId;
@@ -91,7 +92,7 @@ fn put(
             .metadata()
             .map_err(|error| Failure::unreadable(path, &error))?;
         if metadata.is_dir() {
-            return put_tree(connection, output, path, rules);
+            return put_directory(connection, output, path, rules);
         }
         if !metadata.is_file() {
             let hint = format!("Pipe its content: zg file put - < {}", path.display());
@@ -110,7 +111,7 @@ fn put(
     Ok(staged.file)
 }
 
-fn put_tree(
+fn put_directory(
     connection: &mut Connection,
     output: &Output,
     path: &Path,
@@ -120,7 +121,7 @@ fn put_tree(
     set.add(Path::new(""), path, rules)?;
     let mut tree = LocalTree::read(path, set, &mut HashIndex::default())?;
     let staged = tree.staged();
-    if connection.put_tree(&mut tree, Trust::Nothing)? {
+    if put_tree(connection, &mut tree, Trust::Nothing)? {
         output.note(&format!(
             "stored {} ({})",
             path.display(),

@@ -11,15 +11,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use client::{ResultEntry, SeenFile, SentFiles};
 use content::{DirectoryEntry, DirectoryHandle, Hasher, hash_bytes};
 use wire::path::as_path;
 use wire::workspace::OUTSIDE_RESULTS;
 use wire::{EntryKind, EntryTime, Hash};
 
-use super::listing::ResultEntry;
-use crate::files::hash_index::FileStamp;
-use crate::jobs::input_files::SeenFile;
-use crate::{HashIndex, SentFiles};
+use crate::tree::{FileStamp, HashIndex};
 
 /// The subdirectory of a destination that keeps deleted files, and replaced files whose content is
 /// not stored on the cluster.
@@ -28,7 +26,7 @@ const REPLACED: &str = ".zg/replaced";
 /// The local directory to which results are written. The paths that its methods take are relative
 /// to it, or else absolute. No symlink in them is followed.
 #[derive(Debug)]
-pub struct Destination {
+pub(super) struct Destination {
     /// Replace or delete any file or symlink.
     pub is_forced: bool,
     /// True while results are written to a directory that `zg job get` created.
@@ -53,7 +51,7 @@ pub(super) enum Replacement {
 
 impl Destination {
     /// Opens a destination. `directory` is the real path of `handle`.
-    pub fn open(handle: DirectoryHandle, directory: &Path, is_forced: bool) -> Self {
+    pub(super) fn open(handle: DirectoryHandle, directory: &Path, is_forced: bool) -> Self {
         Self {
             is_forced,
             is_refreshed: false,
@@ -66,7 +64,7 @@ impl Destination {
     }
 
     /// The real path of the directory.
-    pub fn directory(&self) -> &Path {
+    pub(super) fn directory(&self) -> &Path {
         &self.directory
     }
 
@@ -101,7 +99,7 @@ impl Destination {
     }
 
     /// Fails if a local file is in the way of a result. Changes nothing.
-    pub fn check_write(&self, result: &ResultEntry) -> io::Result<()> {
+    pub(super) fn check_write(&self, result: &ResultEntry) -> io::Result<()> {
         match self.existing(as_path(&result.path))? {
             None => Ok(()),
             Some((to, _)) if result.entry.kind != EntryKind::Directory => {
@@ -152,7 +150,7 @@ impl Destination {
 
     /// Fails with `ErrorKind::AlreadyExists` if a path that the job has deleted must be kept.
     /// Changes nothing.
-    pub fn check_deletion(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn check_deletion(&self, path: &Path) -> io::Result<()> {
         let Some((entry, found)) = self.existing(path)? else {
             return Ok(());
         };
@@ -170,7 +168,7 @@ impl Destination {
     }
 
     /// Moves a file or symlink aside, or removes a directory if it is empty.
-    pub fn delete(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn delete(&self, path: &Path) -> io::Result<()> {
         self.check_deletion(path)?;
         match self.existing(path)? {
             None => Ok(()),
@@ -183,7 +181,7 @@ impl Destination {
     }
 
     /// The directory to which the replaced and deleted files of the current job are moved.
-    pub fn replaced_directory(&self) -> PathBuf {
+    pub(super) fn replaced_directory(&self) -> PathBuf {
         let number = self.job.0;
         self.directory.join(format!("{REPLACED}/job-{number}"))
     }
@@ -306,12 +304,12 @@ fn hash_of(result: &ResultEntry) -> Hash {
 mod tests {
     use std::os::unix::fs::symlink;
 
+    use client::LoadedTable;
     use content::tree::{EntryState, Tree, TreeWriter};
     use wire::job::JobSpec;
     use wire::result::OutputEntry;
 
     use super::*;
-    use crate::LoadedTable;
 
     /// A directory with the files `a` and `b`, which the job saw in this state.
     fn a_destination(state: EntryState, is_copy: bool) -> (tempfile::TempDir, Destination) {

@@ -157,7 +157,7 @@ impl HashIndex {
 
 /// The directories that `zg job get` has created. A later `zg job get` refreshes the files in them.
 #[derive(Debug)]
-pub struct ResultDirectories(HashIndex);
+pub(crate) struct ResultDirectories(HashIndex);
 
 impl ResultDirectories {
     pub fn open() -> Self {
@@ -208,7 +208,7 @@ fn read(file: &Path) -> HashMap<FileStamp, Hash> {
 }
 
 /// Writes a file in the `cache_directory`, and deletes the files there that are too old.
-pub fn replace_cached(file: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn replace_cached(file: &Path, bytes: &[u8]) -> io::Result<()> {
     let directory = file.parent().expect("it is in the cache directory");
     let mut new = tempfile::NamedTempFile::new_in(directory)?;
     new.write_all(bytes)?;
@@ -226,7 +226,7 @@ pub fn replace_cached(file: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// The directory of the indexes, which only this user can write. For a user without a home
 /// directory, it is in `/tmp`.
-pub fn cache_directory() -> Option<PathBuf> {
+pub(crate) fn cache_directory() -> Option<PathBuf> {
     let variable = |name| {
         std::env::var_os(name)
             .map(PathBuf::from)

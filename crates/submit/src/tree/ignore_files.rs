@@ -5,9 +5,8 @@ use std::io::ErrorKind::{InvalidFilename, NotADirectory, NotFound, PermissionDen
 use std::path::Path;
 use std::sync::Arc;
 
+use client::ClientError;
 use ignore::gitignore::{Gitignore, GitignoreBuilder, gitconfig_excludes_path};
-
-use crate::ClientError;
 
 const GIT_IGNORE: &str = ".gitignore";
 pub const ZG_IGNORE: &str = ".zgignore";

@@ -8,14 +8,14 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Component, Path, PathBuf};
 
+use client::ClientError;
 use content::tree::{DEPTH_MAX, ENTRIES_MAX, EntryState};
 use job::is_of_system;
 use tempfile::TempPath;
 use wire::EntryTime;
 
+use super::hash_index::FileStamp;
 use super::ignore_files::IgnoreFiles;
-use crate::ClientError;
-use crate::files::hash_index::FileStamp;
 
 /// Local files with the paths that they get in a tree. Only their metadata has been read.
 #[derive(Debug, Default)]

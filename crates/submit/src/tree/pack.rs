@@ -12,14 +12,13 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fs::File;
 use std::io::{self, Read};
 
+use client::{ClientError, put_failed};
 use content::tree::{EntryState, PACK_SIZE_MAX, PACKED_SIZE_MAX, Tree, TreeWriter};
 use content::{Hasher, Source, SourcePart, hash_bytes};
 use wire::{EntryTime, Hash, WallTime};
 
+use super::hash_index::{FileStamp, HashIndex};
 use super::walk::{FileSet, SetDirectory, SetEntry, SetFile};
-use crate::ClientError;
-use crate::error::put_failed;
-use crate::files::hash_index::{FileStamp, HashIndex};
 
 /// Average size of a pack, in bytes.
 const PACK_SIZE: u64 = 1 << 20;

@@ -12,14 +12,14 @@
 use std::fs;
 use std::path::Path;
 
+use client::ClientError;
 use content::hash_bytes;
 use content::tree::EntryState;
 use wire::{EntryTime, Hash, WallTime};
 
 use super::LocalTree;
+use super::hash_index::{FileStamp, HashIndex, replace_cached};
 use super::walk::{FileSet, SetDirectory, SetEntry, SetFile};
-use crate::files::hash_index::{FileStamp, replace_cached};
-use crate::{ClientError, HashIndex};
 
 impl LocalTree {
     /// Like `read`, but builds nothing if the last set with this `name` and index was the same.

@@ -14,8 +14,8 @@ use rustix::fs::{Access, Mode, OFlags, access};
 use tempfile::NamedTempFile;
 use wire::EntryTime;
 
+use super::hash_index::FileStamp;
 use super::walk::{FileSet, SetDirectory, SetEntry, SetFile, modified};
-use crate::files::hash_index::FileStamp;
 
 impl FileSet {
     /// An empty layer.

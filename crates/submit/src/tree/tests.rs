@@ -301,7 +301,7 @@ fn a_tree_is_reused_until_an_entry_changes() {
     let tree = Reused::new("a=1 same=1 b/c=2 b/d=3 link>a");
     tree.assert_is_built_once(|| tree.set());
 
-    let changes: [&dyn Fn() -> io::Result<()>; 7] = [
+    let changes: [&dyn Fn() -> std::io::Result<()>; 7] = [
         &|| fs::write(tree.path("b/c"), "longer"),
         &|| fs::write(tree.path("b/new"), ""),
         &|| fs::rename(tree.path("b/d"), tree.path("b/e")),
