@@ -206,10 +206,13 @@ impl<'a> DraftBuilder<'a> {
         draft.spec.inputs.has_live_files = mode.has_live_files(&request, &selection.project);
         self.add_fingerprints(&mut draft, job, &selection)?;
 
-        let position = self.prepared.graph.jobs.len();
-        self.prepared
-            .gets
-            .extend(seen.target.map(|to| (position, to)));
+        if let Some(to) = request.get {
+            let is_merged = request.merge;
+            let position = self.prepared.graph.jobs.len();
+            self.prepared
+                .gets
+                .insert(position, ResultTarget { to, is_merged });
+        }
         self.prepared.graph.jobs.push(draft);
         self.prepared.tables.push(rows.table);
         Ok(())

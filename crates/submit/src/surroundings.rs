@@ -25,6 +25,8 @@ pub(crate) struct Surroundings {
     pub sharing: Sharing,
     /// The top-level entries of this computer. Empty unless `Submission::inherits`.
     pub top_directories: Vec<TopDirectory>,
+    /// See `software::active_environments`. Empty unless `Submission::inherits`.
+    pub active_environments: Vec<PathBuf>,
     /// See `workspace::computer_id`.
     pub computer: Hash,
     /// For a cached job that is attended and has no repository: the projects of the earlier jobs.
@@ -74,6 +76,8 @@ pub(crate) struct Here {
     pub typed: Option<PathBuf>,
     /// See `places::home`.
     pub home: Option<PathBuf>,
+    /// The value of `$HOME`, which may go through a symlink.
+    pub typed_home: Option<PathBuf>,
     /// See `places::project_of`.
     pub project: Option<PathBuf>,
 }
@@ -91,6 +95,7 @@ impl Here {
             typed: typed.filter(|typed| is_alias(typed, &path)),
             project: places::project_of(&path, home.as_deref()).map(Path::to_owned),
             home,
+            typed_home: std::env::home_dir(),
             path,
         })
     }
@@ -107,8 +112,20 @@ impl Here {
         project.is_some_and(|project| project.join(".git").exists())
     }
 
-    /// The symlinked path of `project_dir`, which is this directory or one of its ancestors.
-    pub(crate) fn typed_project_dir(&self, project_dir: &Path) -> Option<PathBuf> {
+    /// True for a path that contains the home or the project, and so more than software.
+    pub(crate) fn is_above_user(&self, path: &Path) -> bool {
+        let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let mut own = self.home.iter().chain(&self.project);
+        own.any(|own| own.starts_with(&real))
+    }
+
+    pub(crate) fn is_in_project(&self, path: &Path) -> bool {
+        self.project.iter().any(|project| path.starts_with(project))
+    }
+
+    /// The symlinked path of the project directory.
+    pub(crate) fn typed_project_dir(&self) -> Option<PathBuf> {
+        let project_dir = self.project_dir();
         let depth = self.path.strip_prefix(project_dir).ok()?.iter().count();
         let typed = self.typed.as_ref()?.ancestors().nth(depth)?;
         is_alias(typed, project_dir).then(|| typed.to_owned())
@@ -124,10 +141,9 @@ impl Here {
     /// True if an absolute path goes through a symlink, other than the symlinks to this directory
     /// or the home directory.
     pub(crate) fn has_link(&self, path: &Path) -> bool {
-        let home = std::env::home_dir();
         let mut symlinks = path.ancestors().filter(|above| above.is_symlink());
         symlinks.any(|symlink| {
-            let mut own = self.typed.iter().chain(&home);
+            let mut own = self.typed.iter().chain(&self.typed_home);
             !own.any(|directory| directory.starts_with(symlink))
         })
     }

@@ -7,8 +7,8 @@ use job::{TemplateNames, is_url, split_template};
 use node::file_systems::{MountTable, top_directories};
 use wire::path::as_path;
 
+use super::DraftBuilder;
 use super::build::PlainOptions;
-use super::{DraftBuilder, ResultTarget};
 use crate::environment::Environment;
 use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
 use crate::mode::{Caller, Submission, is_paid};
@@ -17,6 +17,7 @@ use crate::table::LocalRows;
 use crate::tree::ResultDirectories;
 use crate::url::check_destination;
 use crate::workspace::sharing::Sharing;
+use crate::workspace::software::active_environments;
 use crate::workspace::{UserRules, computer_id};
 
 pub(super) struct Observation {
@@ -25,7 +26,6 @@ pub(super) struct Observation {
     pub environment: Environment,
     pub inputs: Inputs,
     pub options: PlainOptions,
-    pub target: Option<ResultTarget>,
 }
 
 impl DraftBuilder<'_> {
@@ -41,12 +41,7 @@ impl DraftBuilder<'_> {
         let mut options = PlainOptions::default();
 
         let mut words = self.import_urls(request, &names, &mut inputs)?;
-        let target = target_of(request)?;
-        options.destination = match &target {
-            Some(target) => prepare_target(request, target, rows)?,
-            None => None,
-        }
-        .or(request.destination.clone());
+        options.destination = check_get(request, rows)?;
 
         let mut environment = Environment::of(request, &names)?;
         if submission != Submission::Definition && !request.slurm {
@@ -98,7 +93,6 @@ impl DraftBuilder<'_> {
             environment,
             inputs,
             options,
-            target,
         })
     }
 
@@ -122,9 +116,14 @@ impl DraftBuilder<'_> {
             let note = "zg: a paid job gets only its inputs, not your live files";
             self.notes.warn(note);
         }
-        let mut earlier_projects = Vec::new();
+
+        let mut surroundings = Surroundings::default();
         if self.caller.is_attended() && request.is_cached() && !here.is_in_repository() {
-            earlier_projects = self.connection.earlier_projects(request)?;
+            surroundings.earlier_projects = self.connection.earlier_projects(request)?;
+        }
+        if submission.inherits(request) {
+            surroundings.top_directories = top_directories(&MountTable::read());
+            surroundings.active_environments = active_environments().collect();
         }
 
         let cluster = self.connection.cluster();
@@ -132,13 +131,8 @@ impl DraftBuilder<'_> {
             here,
             rules: UserRules::of_cluster(&cluster.dir)?,
             sharing: self.sharing.clone().unwrap_or_default(),
-            top_directories: if submission.inherits(request) {
-                top_directories(&MountTable::read())
-            } else {
-                Vec::new()
-            },
             computer: computer_id(cluster),
-            earlier_projects,
+            ..surroundings
         })
     }
 
@@ -194,23 +188,14 @@ fn path_on_worker(
     ))))
 }
 
-fn target_of(request: &JobRequest) -> Result<Option<ResultTarget>, Failure> {
-    let is_merged = request.merge;
-    if is_merged && request.get.is_none() {
-        return Err(Failure::usage("`merge` needs `get`"));
-    }
-    Ok(request.get.clone().map(|to| ResultTarget { to, is_merged }))
-}
-
-/// Returns the target if it is a URL. Otherwise, creates its directory if the job is cached.
-fn prepare_target(
-    request: &JobRequest,
-    ResultTarget { to, .. }: &ResultTarget,
-    rows: &LocalRows,
-) -> Result<Option<String>, Failure> {
-    if is_url(&to.0) {
-        return Ok(Some(check_destination(to)?.to_owned()));
-    }
+/// Checks `--get`, and returns the job's `destination`. Creates the local directory of a cached job.
+fn check_get(request: &JobRequest, rows: &LocalRows) -> Result<Option<String>, Failure> {
+    let to = match &request.get {
+        Some(to) if is_url(&to.0) => return Ok(Some(check_destination(to)?.to_owned())),
+        Some(to) => to,
+        None if request.merge => return Err(Failure::usage("`merge` needs `get`")),
+        None => return Ok(request.destination.clone()),
+    };
 
     // Otherwise a program that lists its directory would miss the cache once the results have been
     // downloaded there.
@@ -219,5 +204,5 @@ fn prepare_target(
         let directory = as_path(prefix);
         ResultDirectories::make(directory).map_err(|error| Failure::io(directory, &error))?;
     }
-    Ok(None)
+    Ok(request.destination.clone())
 }

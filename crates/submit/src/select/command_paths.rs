@@ -140,7 +140,7 @@ impl CommandPaths {
     }
 
     fn add_word(&mut self, word: &Path, here: &Here) {
-        let home = std::env::home_dir().unwrap_or_default();
+        let home = here.typed_home.clone().unwrap_or_default();
         let beginnings = [
             ("~", &home),
             ("$HOME", &home),

@@ -24,6 +24,7 @@ use super::plain::placed_inputs;
 use super::{JobFiles, ObservedJob, SelectedTree, Selection, mount};
 use crate::local::LocalInput;
 use crate::mode::{Delivery, FileMode, Mode};
+use crate::surroundings::Here;
 use crate::tree::{FileSet, ZG_IGNORE};
 use crate::workspace::git;
 use crate::workspace::kinds::{PathKind, PathKinds};
@@ -31,7 +32,7 @@ use crate::workspace::policy::{Grants, UploadPolicy};
 use crate::workspace::records::{Hints, WorkspaceRecord, texts};
 use crate::workspace::rules::shipped_rules;
 use crate::workspace::scan::{EntryId, Scan};
-use wanted::WantedPaths;
+use wanted::{WantedPaths, vouched};
 
 /// Maximum bytes of a project that are stored with a job. The first limit applies if the user waits
 /// for the job, and the second to any other job.
@@ -40,6 +41,7 @@ const BUDGET: u64 = 256 << 20;
 
 struct WorkspaceSelector<'a> {
     files: &'a JobFiles<'a>,
+    here: &'a Here,
     request: &'a JobRequest,
     mode: &'a Mode,
     wanted: &'a WantedPaths,
@@ -91,6 +93,7 @@ fn select_with(files: &JobFiles<'_>, has_zg_ignore: bool) -> Result<Option<Selec
 
     let mut selector = WorkspaceSelector {
         files,
+        here: files.here,
         request,
         mode,
         wanted: &wanted,
@@ -142,7 +145,7 @@ fn select_with(files: &JobFiles<'_>, has_zg_ignore: bool) -> Result<Option<Selec
         name: node::directory::host_name(),
         grants: record.hash(),
         listed_at,
-        git_commit: wanted.project.as_deref().and_then(git::head),
+        git_commit: files.here.project.as_deref().and_then(git::head),
         file_systems: surroundings.sharing.evidence_for(&in_place),
     };
     selector.selection.record = Some(record);
@@ -182,9 +185,9 @@ fn kinds_of(files: &JobFiles<'_>, wanted: &WantedPaths, inputs: &[&LocalInput]) 
         }
     }
 
-    let mut paths = BTreeSet::from_iter(here.typed_project_dir(project_dir));
+    let mut paths = BTreeSet::from_iter(here.typed_project_dir());
     paths.extend(here.typed.clone());
-    paths.extend(std::env::home_dir().filter(|_| wanted.home.is_some()));
+    paths.extend(here.typed_home.clone().filter(|_| here.home.is_some()));
     let software = wanted.used.iter().chain(&wanted.active);
     paths.extend(software.chain(&wanted.modules).cloned());
 
@@ -218,13 +221,13 @@ fn grants_of(wanted: &WantedPaths, files: &JobFiles<'_>, kinds: &PathKinds) -> G
         directory: Some(Text::from(&files.here.path)),
         in_place: kinds.tops(PathKind::InPlace).map(Text::from).collect(),
         roots: kinds.tops(PathKind::Workspace).map(Text::from).collect(),
-        ..wanted.to_grants()
+        ..wanted.to_grants(files.here)
     };
     let matched = files.grant_inputs(&mut grants);
 
     let named = files.command.named.iter().chain(&files.command.programs);
     let named = named.filter(|path| path.is_file()).chain(&matched);
-    grants.named = named.filter_map(|path| wanted.vouched(path)).collect();
+    grants.named = named.filter_map(|path| vouched(files.here, path)).collect();
     grants
 }
 
@@ -245,7 +248,7 @@ impl WorkspaceSelector<'_> {
 
     /// The real path of the home directory, if it is in the workspace.
     fn private_home(&self) -> Option<&Path> {
-        let home = self.wanted.home.as_deref();
+        let home = self.here.home.as_deref();
         home.filter(|home| self.kinds.of(home) == Some(PathKind::Workspace))
     }
 
@@ -358,7 +361,7 @@ impl WorkspaceSelector<'_> {
         placed: &[&LocalInput],
     ) -> Result<Selection, Failure> {
         let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec();
-        let here = self.files.here;
+        let here = self.here;
         let roots = roots.iter().map(|(path, real)| WorkspaceRoot {
             path: bytes(path),
             real: bytes(real),
@@ -403,9 +406,7 @@ impl WorkspaceSelector<'_> {
             || has_image && can_be_covered(self.project_dir)
         {
             project.project_dir = Some(bytes(self.project_dir));
-            let alias = here
-                .typed_project_dir(self.project_dir)
-                .filter(|_| !has_image);
+            let alias = here.typed_project_dir().filter(|_| !has_image);
             let alias = alias.map(|alias| mount(&alias, MountKind::ProjectDir));
             project.mounts.extend(alias);
         }
@@ -415,9 +416,7 @@ impl WorkspaceSelector<'_> {
     }
 
     fn add_trees(&mut self, placed: &[&LocalInput]) -> Result<(), Failure> {
-        let directory = self
-            .has_snapshot()
-            .then_some(self.files.here.path.as_path());
+        let directory = self.has_snapshot().then_some(self.here.path.as_path());
         let set = placed_inputs(&mut self.scan, placed, self.files, directory)?;
         self.selection.trees.push(SelectedTree {
             path: directory.map_or(Vec::new(), |_| [LAYERS_PATH, b"placed"].concat()),

@@ -16,7 +16,7 @@ use crate::local::LocalInput;
 use crate::workspace::kinds::PathKind;
 use crate::workspace::parts::divide;
 use crate::workspace::rules::Rule;
-use crate::workspace::software::{active_environments, is_environment};
+use crate::workspace::software::is_environment;
 
 /// Beyond this number of roots, the root of the home stands for the directories in it.
 const ROOTS_IN_HOME_MAX: usize = 64;
@@ -28,8 +28,9 @@ impl WorkspaceSelector<'_> {
         inputs: &[&LocalInput],
     ) -> Result<Vec<(PathBuf, PathBuf)>, Failure> {
         let wanted = self.wanted;
-        let here = self.files.here;
-        let mut copied = Vec::from_iter(wanted.project.iter().chain(&wanted.repository).cloned());
+        let here = self.here;
+        let mut copied =
+            Vec::from_iter(self.here.project.iter().chain(&wanted.repository).cloned());
         copied.extend(inputs.iter().flat_map(|it| it.path.canonicalize()));
         copied.retain(|path| !self.kinds.is_in_place(path));
         self.refuse_missing_programs(&copied)?;
@@ -53,10 +54,16 @@ impl WorkspaceSelector<'_> {
         self.store_rows(rows, of_project)?;
         self.store_whole_project()?;
 
-        let mut moved = Vec::from_iter(here.typed_project_dir(self.project_dir));
+        let mut moved = Vec::from_iter(here.typed_project_dir());
         moved.extend(inputs.iter().map(|input| here.absolute(&input.path)));
         if self.private_home().is_some() {
-            moved.extend(wanted.home.iter().cloned().chain(std::env::home_dir()));
+            moved.extend(
+                self.here
+                    .home
+                    .iter()
+                    .cloned()
+                    .chain(here.typed_home.clone()),
+            );
         }
         moved.extend(copied);
         Ok(self.roots_of_copy(moved))
@@ -109,11 +116,11 @@ impl WorkspaceSelector<'_> {
     /// Says which active environments chunks lack. A script would silently run the worker's
     /// programs of the same names.
     fn note_missing_environments(&mut self, copied: &[PathBuf]) {
-        for environment in active_environments() {
-            if self.is_missing(&environment, copied) {
+        for environment in &self.files.job.surroundings.active_environments {
+            if self.is_missing(environment, copied) {
                 self.selection.notes.push(format!(
                     "the copy lacks your active environment. To copy it too, add --input {}",
-                    quoted(&environment)
+                    quoted(environment)
                 ));
             }
         }
@@ -164,7 +171,7 @@ impl WorkspaceSelector<'_> {
 
     fn store_whole_project(&mut self) -> Result<(), Failure> {
         let wanted = self.wanted;
-        let Some(project) = wanted.project.as_ref().and_then(|it| self.follow(it)) else {
+        let Some(project) = self.here.project.as_ref().and_then(|it| self.follow(it)) else {
             return Ok(());
         };
         let repository = wanted.repository.as_ref().and_then(|it| self.follow(it));
@@ -211,7 +218,7 @@ impl WorkspaceSelector<'_> {
         .hint(format!(
             "To send it anyway: zg allow {}\n  To leave out {}, list it in .zgignore",
             quoted(self.project_dir),
-            self.files.here.shown(largest)
+            self.here.shown(largest)
         ))
     }
 
@@ -227,7 +234,7 @@ impl WorkspaceSelector<'_> {
     /// The shared inputs and directories of rows. A symlink in the copy leads to each, so that
     /// relative paths such as `../data` work.
     fn linked_in_copy(&self, inputs: &[&LocalInput]) -> BTreeSet<PathBuf> {
-        let here = self.files.here;
+        let here = self.here;
         let relative = inputs.iter().filter(|input| input.path.is_relative());
         let mut paths = BTreeSet::from_iter(relative.map(|input| here.absolute(&input.path)));
 
@@ -247,7 +254,7 @@ impl WorkspaceSelector<'_> {
             let is_asked = entry.metadata.is_dir() && entry.verdict.rule == Rule::Ask;
             (entry.needs_consent() || is_asked) && self.scan[entry.parent].is_present
         });
-        left.map(|it| self.files.here.shown(&it.path)).collect()
+        left.map(|it| self.here.shown(&it.path)).collect()
     }
 
     /// The copied files and directories whose text is adapted to the path of the copy.

@@ -22,7 +22,7 @@ impl WorkspaceSelector<'_> {
 
     /// True if a directory contains the working directory, which has to stay live.
     fn is_around(&self, real: &Path) -> bool {
-        self.files.here.path.starts_with(real)
+        self.here.path.starts_with(real)
     }
 
     pub(super) fn private_environments(&self) -> impl Iterator<Item = &Path> {

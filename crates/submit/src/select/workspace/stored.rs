@@ -79,7 +79,7 @@ impl WorkspaceSelector<'_> {
             return;
         }
 
-        let shown = self.files.here.shown(&real);
+        let shown = self.here.shown(&real);
         if self.wanted.trusted.contains(&real) {
             bytecode::compile(&real, &shown, self.files.notes);
         }
@@ -96,7 +96,7 @@ impl WorkspaceSelector<'_> {
     pub(super) fn store_inputs(&mut self, inputs: &[&LocalInput]) -> Result<(), Failure> {
         let layer = self.add_layer(&[LAYERS_PATH, b"inputs"].concat(), self.project_dir, None);
         for input in inputs {
-            let path = self.files.here.path.join(&input.path);
+            let path = self.here.path.join(&input.path);
             if !self.is_in_place(&path) {
                 let id = self.follow_input(&path)?;
                 self.scan.store_all(id, layer);
@@ -118,10 +118,7 @@ impl WorkspaceSelector<'_> {
         if entry.verdict.rule == Rule::Send && !entry.is_hidden && !entry.is_own_secret() {
             return Ok(id);
         }
-        Err(crate::select::plain::refusal(
-            &self.files.here.shown(path),
-            entry,
-        ))
+        Err(crate::select::plain::refusal(&self.here.shown(path), entry))
     }
 
     /// Stores the files of the rows: those in the project in one layer, and the others in `rows`.
@@ -140,7 +137,7 @@ impl WorkspaceSelector<'_> {
                 return Err(unreachable_files());
             }
 
-            let is_in_project = self.wanted.project.iter().any(|it| real.starts_with(it));
+            let is_in_project = self.here.is_in_project(real);
             self.scan
                 .store_all(id, if is_in_project { of_project } else { rows });
         }
@@ -150,13 +147,13 @@ impl WorkspaceSelector<'_> {
     /// Stores as much of the project as the budget allows, apart from the files that git ignores.
     /// Returns the parts that it has not stored.
     fn store_project(&mut self, hints: [&Hints; 2]) -> Vec<Part> {
-        let directory = &self.files.here.path;
+        let directory = &self.here.path;
         let stores_little = self.mode.stores_little;
         let layer = self.add_project_layer();
         self.store_named(layer);
 
         let wanted = self.wanted;
-        let Some(project) = wanted.project.as_ref().and_then(|it| self.follow(it)) else {
+        let Some(project) = self.here.project.as_ref().and_then(|it| self.follow(it)) else {
             self.store_modules(layer);
             return Vec::new();
         };
@@ -169,7 +166,7 @@ impl WorkspaceSelector<'_> {
             self.budget += part.bytes.min(BUDGET / 4);
         }
 
-        let is_repository = self.files.here.is_in_repository();
+        let is_repository = self.here.is_in_repository();
         let is_on_demand = !is_repository && self.mode.caller.is_attended();
         if !is_repository && !is_on_demand {
             let directory = printable(self.project_dir.as_os_str().as_encoded_bytes());
@@ -293,7 +290,7 @@ impl WorkspaceSelector<'_> {
     /// read them as they start.
     fn store_settings(&mut self) {
         let Some(home) = self
-            .wanted
+            .here
             .home
             .as_ref()
             .filter(|_| self.private_home().is_some())
@@ -327,7 +324,7 @@ impl WorkspaceSelector<'_> {
                 continue;
             }
 
-            let is_around = self.files.here.path.starts_with(real);
+            let is_around = self.here.path.starts_with(real);
             let is_own = real.starts_with(self.project_dir) && !is_around;
             if self.scan[id].metadata.is_file() {
                 self.scan.store(id, layer);
@@ -392,7 +389,7 @@ impl WorkspaceSelector<'_> {
             return;
         }
 
-        let mut names = Vec::from_iter(names.into_iter().map(|path| self.files.here.shown(path)));
+        let mut names = Vec::from_iter(names.into_iter().map(|path| self.here.shown(path)));
         // Many names below one directory, such as downloaded results, would hide the other names.
         if names.len() > LISTED_MAX {
             for name in names.iter_mut().filter(|it| !it.starts_with('/')) {
@@ -411,8 +408,8 @@ impl WorkspaceSelector<'_> {
     /// Stores the directories outside the project from which interpreters import.
     fn store_modules(&mut self, layer: usize) {
         for path in &self.wanted.modules {
-            let is_in_project = self.wanted.project.is_some() && path.starts_with(self.project_dir);
-            let is_apart = !is_in_project && !self.wanted.is_above_user(path);
+            let is_in_project = self.here.is_in_project(path);
+            let is_apart = !is_in_project && !self.here.is_above_user(path);
             let Some(id) = self.follow(path).filter(|_| is_apart) else {
                 continue;
             };

@@ -11,12 +11,12 @@ use job::is_of_system;
 use wire::job::SystemPython;
 
 use crate::select::JobFiles;
+use crate::surroundings::Here;
 use crate::workspace::git;
 use crate::workspace::policy::Grants;
 use crate::workspace::records::texts;
 use crate::workspace::software::{
-    Interpreter, active_environments, editables, interpreter_of, is_environment, is_python,
-    prefix_of,
+    Interpreter, editables, interpreter_of, is_environment, is_python, prefix_of,
 };
 
 /// Environment variables that list directories of programs and libraries.
@@ -39,9 +39,6 @@ const MODULE_VARIABLES: [&str; 15] = [
 /// they are described as real.
 #[derive(Default)]
 pub(super) struct WantedPaths {
-    /// The real paths of the home and project directories.
-    pub home: Option<PathBuf>,
-    pub project: Option<PathBuf>,
     /// See `Grants::repository`.
     pub repository: Option<PathBuf>,
     /// The program, its interpreter, and the other programs that the command names.
@@ -66,11 +63,7 @@ pub(super) struct WantedPaths {
 impl WantedPaths {
     pub(super) fn find(files: &JobFiles<'_>) -> Self {
         let JobFiles { here, command, .. } = files;
-        let mut wanted = Self {
-            project: here.project.clone(),
-            home: here.home.clone(),
-            ..Self::default()
-        };
+        let mut wanted = Self::default();
         // An image has its own software.
         if files.job.request.image.is_some() {
             return wanted;
@@ -94,14 +87,14 @@ impl WantedPaths {
         for path in command.programs.iter().chain(named) {
             // A pipx tool is a symlink into its venv.
             let real = path.canonicalize().unwrap_or_default();
-            let environment = wanted.environment_of(path).or(wanted.environment_of(&real));
+            let environment = environment_of(here, path).or(environment_of(here, &real));
             let is_program = command.programs.contains(path);
             let python = prefix_of(&real).filter(|it| is_program && is_python(it));
             if let Some(environment) = environment
                 .or(python)
-                .filter(|it| !is_of_system(it) || wanted.is_in_project(it))
+                .filter(|it| !is_of_system(it) || here.is_in_project(it))
             {
-                wanted.add_environment(environment, true);
+                wanted.add_environment(here, environment, true);
 
                 // An argument may name a downloaded result, whose Python anybody could have written.
                 let bin = environment.join("bin");
@@ -110,32 +103,17 @@ impl WantedPaths {
                 }
             }
         }
-        for environment in active_environments() {
-            wanted.add_environment(&environment, false);
+        for environment in &files.job.surroundings.active_environments {
+            wanted.add_environment(here, environment, false);
             wanted.trusted.extend(environment.canonicalize());
         }
-        wanted.add_own_environments(&here.path);
+        wanted.add_own_environments(here);
         wanted
     }
 
-    fn environment_of<'a>(&self, path: &'a Path) -> Option<&'a Path> {
-        let environment = path.ancestors().find(|above| is_environment(above))?;
-        (!self.is_above_user(environment)).then_some(environment)
-    }
-
-    pub(super) fn is_above_user(&self, path: &Path) -> bool {
-        let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let mut own = self.home.iter().chain(&self.project);
-        own.any(|own| own.starts_with(&real))
-    }
-
-    fn is_in_project(&self, path: &Path) -> bool {
-        self.project.iter().any(|project| path.starts_with(project))
-    }
-
     /// Adds an environment with its Python and its editable packages.
-    fn add_environment(&mut self, environment: &Path, is_used: bool) {
-        if self.used.contains(environment) || self.is_above_user(environment) {
+    fn add_environment(&mut self, here: &Here, environment: &Path, is_used: bool) {
+        if self.used.contains(environment) || here.is_above_user(environment) {
             return;
         }
 
@@ -145,7 +123,7 @@ impl WantedPaths {
             Some(Interpreter::Installed(prefixes)) => paths.extend(prefixes),
             Some(Interpreter::OfSystem(_)) | None => {}
         }
-        paths.retain(|path| !self.is_above_user(path));
+        paths.retain(|path| !here.is_above_user(path));
         if is_used {
             self.used.extend(paths);
         } else {
@@ -153,53 +131,40 @@ impl WantedPaths {
         }
 
         for directory in editables(environment) {
-            if self.modules.insert(directory.clone()) && self.is_in_project(environment) {
+            if self.modules.insert(directory.clone()) && here.is_in_project(environment) {
                 self.unvouched.insert(directory);
             }
         }
     }
 
     /// Adds the environments at the top of the project, which `uv run` or a script may use.
-    fn add_own_environments(&mut self, directory: &Path) {
-        let tops = self
-            .project
-            .clone()
-            .into_iter()
-            .chain([directory.to_owned()]);
-        let entries = tops.flat_map(|top| top.read_dir().into_iter().flatten().flatten());
-        for entry in entries.filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir())) {
-            if self.project.is_some() && is_environment(&entry.path()) {
-                self.add_environment(&entry.path(), false);
+    fn add_own_environments(&mut self, here: &Here) {
+        let Some(project) = &here.project else {
+            return;
+        };
+        for top in [project, &here.path] {
+            for entry in top.read_dir().into_iter().flatten().flatten() {
+                let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+                if is_directory && is_environment(&entry.path()) {
+                    self.add_environment(here, &entry.path(), false);
+                }
             }
         }
     }
 
-    /// The real path of a file, unless a symlink in the project redirects it to outside the
-    /// project.
-    pub(super) fn vouched(&self, path: &Path) -> Option<PathBuf> {
-        let real = path.canonicalize().ok()?;
-        let is_own_symlink = |above: &Path| {
-            let parent = above.parent().and_then(|it| it.canonicalize().ok());
-            above.is_symlink() && parent.is_some_and(|parent| self.is_in_project(&parent))
-        };
-        let is_led_out =
-            real != path && !self.is_in_project(&real) && path.ancestors().any(is_own_symlink);
-        (!is_led_out).then_some(real)
-    }
-
     /// The paths that the project, the environment variables and the software allow.
-    pub(super) fn to_grants(&self) -> Grants {
+    pub(super) fn to_grants(&self, here: &Here) -> Grants {
         let modules = self.modules.difference(&self.unvouched);
         let searched = self.searched.iter().chain(modules);
-        let searched = searched.filter(|path| !self.is_above_user(path));
-        let searched: BTreeSet<PathBuf> = searched.filter_map(|it| self.vouched(it)).collect();
+        let searched = searched.filter(|path| !here.is_above_user(path));
+        let searched: BTreeSet<PathBuf> = searched.filter_map(|it| vouched(here, it)).collect();
 
         let software = self.used.iter().chain(&self.active);
         let software: BTreeSet<PathBuf> =
             software.filter_map(|it| it.canonicalize().ok()).collect();
         Grants {
-            home: self.home.as_ref().map(Text::from),
-            project: self.project.as_ref().map(Text::from),
+            home: here.home.as_ref().map(Text::from),
+            project: here.project.as_ref().map(Text::from),
             repository: self.repository.as_ref().map(Text::from),
             searched: texts(&searched),
             software: texts(&software),
@@ -218,4 +183,22 @@ fn directories_of(files: &JobFiles<'_>, names: &[&str]) -> BTreeSet<PathBuf> {
     }
     paths.retain(|path| !is_of_system(path));
     paths
+}
+
+fn environment_of<'a>(here: &Here, path: &'a Path) -> Option<&'a Path> {
+    let environment = path.ancestors().find(|above| is_environment(above))?;
+    (!here.is_above_user(environment)).then_some(environment)
+}
+
+/// The real path of a file, unless a symlink in the project redirects it to outside the
+/// project.
+pub(super) fn vouched(here: &Here, path: &Path) -> Option<PathBuf> {
+    let real = path.canonicalize().ok()?;
+    let is_own_symlink = |above: &Path| {
+        let parent = above.parent().and_then(|it| it.canonicalize().ok());
+        above.is_symlink() && parent.is_some_and(|parent| here.is_in_project(&parent))
+    };
+    let is_led_out =
+        real != path && !here.is_in_project(&real) && path.ancestors().any(is_own_symlink);
+    (!is_led_out).then_some(real)
 }
