@@ -71,19 +71,6 @@ def test_a_program_in_the_home_and_outside_the_copy_is_refused_at_once(ann, copy
 
 
 @pytest.mark.ci
-@pytest.mark.kinds("bare", slow=["rootless"])
-def test_a_large_project_needs_consent(ann, copy):
-    ann.ok("truncate -s 260M large")
-    command = "sh -c 'wc -c l*'"
-
-    ann.fails(f"zg run {copy} -- {command}", "zg allow")
-
-    ann.ok(f"zg run {copy} --input . -- {command}", ann.ok(command))
-    ann.ok("zg allow .")
-    ann.ok(f"zg run {copy} -- {command}", ann.ok(command))
-
-
-@pytest.mark.ci
 def test_a_mixed_cluster_makes_copies_only_on_request(start_cluster):
     cluster = start_cluster(workers=1, **KINDS["rootless"])
     cluster.missing_capabilities = ["namespaces"]

@@ -11,22 +11,6 @@ pytestmark = pytest.mark.ci
 QUESTION = "[all, none, or the names to send]"
 
 
-def test_variables_go_unless_they_are_of_this_machine(ann):
-    names = "WINDOW TEMP HIST_BINS WT_DECAY HOST USE_PROXY term PBS_CONC LOADER_NUM_THREADS".split()
-    ann.profile = "".join(f"export {name}=0.5; " for name in names)
-    ann.ok(f"zg run -- sh -c 'echo ${' $'.join(names)}'", "0.5 " * 8 + "0.5\n")
-
-    show = "sh -c 'echo $LR,$TMP,$PBS_QUEUE,$MKL_NUM_THREADS,$SSH_TTY,$https_proxy'"
-    ann.profile = (
-        "export LR=0.5 TMP=/mine PBS_JOBID=1 PBS_QUEUE=q MKL_NUM_THREADS=9 SSH_TTY=1 https_proxy=p;"
-    )
-    ann.ok(f"zg run -- {show}", "0.5,,,,,\n")
-    ann.ok(f"zg run --env TMP --env 'SSH_*' --env LR=1 -- {show}", "1,/mine,,,1,\n")
-    ann.ok(f"zg run --env-all -- {show}", "0.5,/mine,q,9,1,p\n")
-    ann.compare("sh -c 'echo $HOME; cd; pwd'")
-    ann.fails("zg allow --env MKL_NUM_THREADS", "do not inherit", "--env MKL_NUM_THREADS")
-
-
 def test_a_variable_that_looks_secret_is_neither_sent_nor_dropped_without_an_answer(ann):
     run = "zg -q run -- sh -c 'echo $SORT_KEY,$SSHPASS,$NEW_TOKEN'"
     ann.variables |= {"SORT_KEY": "date", "SSHPASS": "sesame"}
@@ -47,6 +31,7 @@ def test_a_variable_that_looks_secret_is_neither_sent_nor_dropped_without_an_ans
 
     ann.ok("zg allow --env LAB --hide")
     ann.ok("LAB=1 LR=2 zg run -- sh -c 'echo $LAB,$LR'", ",2\n")
+    ann.fails("zg allow --env MKL_NUM_THREADS", "do not inherit", "--env MKL_NUM_THREADS")
 
 
 def test_inherited_values_are_in_no_listing_and_on_no_disk(ann, cluster):

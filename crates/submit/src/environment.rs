@@ -300,3 +300,6 @@ fn matches_any(patterns: &[&str], name: &str) -> bool {
         .iter()
         .any(|pattern| job::matches_name(pattern, name))
 }
+
+#[cfg(test)]
+mod tests;

@@ -292,3 +292,6 @@ impl FileMode {
 pub(crate) fn has_members(request: &JobRequest) -> bool {
     request.nodes.is_some_and(|count| count.0 > 1)
 }
+
+#[cfg(test)]
+mod tests;

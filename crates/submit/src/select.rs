@@ -177,3 +177,6 @@ fn mount(path: &Path, kind: MountKind) -> JobMount {
         kind,
     }
 }
+
+#[cfg(test)]
+mod tests;
