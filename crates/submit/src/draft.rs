@@ -237,11 +237,10 @@ impl<'a> DraftBuilder<'a> {
 
         let project = &selection.project;
         let mut notes = selection.notes.clone();
-        match mode.live_warning(request, project) {
-            Some(warning) => self.notes.warn(&format!("zg: {warning}")),
-            None => {
-                notes.extend(mode.copy_note(request, surroundings, project, &selection.left_out))
-            }
+        if let Some(warning) = mode.live_warning(request, project) {
+            self.notes.warn(&format!("zg: {warning}"));
+        } else {
+            notes.extend(mode.copy_note(request, surroundings, project, &selection.left_out));
         }
 
         let mut additions = Additions {

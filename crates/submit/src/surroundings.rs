@@ -1,5 +1,5 @@
 //! What `zg` has observed about one job: its computer, its cluster, and the things that its options
-//! name. These are plain data. `draft/observe.rs` collects them, and the later steps only read them.
+//! name. `draft/observe.rs` collects these values, and the later steps only read them.
 
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;

@@ -55,8 +55,8 @@ pub trait RemoteRows {
 }
 
 impl LocalRows {
-    /// Reads the sources of a request's table, and checks its placeholders. Also returns the request
-    /// with the rows in place of their sources, and with placeholders in the case of their columns.
+    /// Reads the sources of a request's table, and checks its placeholders. Also returns the
+    /// request with rows in place of the sources, and placeholders in the case of their columns.
     pub fn read(
         request: &JobRequest,
         remote: &mut dyn RemoteRows,

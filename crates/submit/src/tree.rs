@@ -128,7 +128,7 @@ impl LocalTree {
     }
 
     /// Bytes to store if nothing is stored yet, including the tree.
-    pub fn stored_length(&self) -> u64 {
+    pub(crate) fn stored_length(&self) -> u64 {
         self.tree.parts_length() + self.staged().length
     }
 }

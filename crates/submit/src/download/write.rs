@@ -74,9 +74,10 @@ pub(super) fn fetch_results(
         let directory = known
             .entry(&result.path)
             .and_then(|to| to.create_directory()?.as_file());
-        if let Err(error) =
-            directory.and_then(|it| it.set_permissions(mode).and(it.set_times(times(result))))
-        {
+        if let Err(error) = directory.and_then(|file| {
+            file.set_permissions(mode)
+                .and(file.set_times(times(result)))
+        }) {
             fetched.fail(result, ReadError::Output(error))?;
         }
     }

@@ -1,8 +1,8 @@
 //! Completes a request with the rows of its table, whose factors may be local, stored, or listings
 //! of URLs, and spells out its placeholders.
 //!
-//! The order matters. `job:JOB.{#}` decides which table the request inherits, and that table decides
-//! what the text of `-I` stands for elsewhere.
+//! The order matters. `job:JOB.{#}` decides which table the request inherits, and that table
+//! decides what the text of `-I` stands for elsewhere.
 
 use client::report::Failure;
 use client::request::{FutureResults, ResultNames, StoredSource, Text};

@@ -113,7 +113,7 @@ impl DraftBuilder<'_> {
         Ok(())
     }
 
-    /// Returns the input for `--software job:JOB/DIR`, and the mount at the path where it was built.
+    /// Returns the input for `--software job:JOB/DIR`, and its mount where it was built.
     pub(super) fn built_software(&mut self, word: &Text) -> Result<(Text, JobMount), Failure> {
         refuse_url(word.as_path(), TO_READ)?;
         let Some(wanted) = FutureResults::parse(word) else {

@@ -188,7 +188,7 @@ fn path_on_worker(
     ))))
 }
 
-/// Checks `--get`, and returns the job's `destination`. Creates the local directory of a cached job.
+/// Checks `--get`, and returns the job's `destination`. For a cached job, creates the directory.
 fn check_get(request: &JobRequest, rows: &LocalRows) -> Result<Option<String>, Failure> {
     let to = match &request.get {
         Some(to) if is_url(&to.0) => return Ok(Some(check_destination(to)?.to_owned())),

@@ -117,7 +117,7 @@ impl DraftBuilder<'_> {
         Ok(*staged)
     }
 
-    /// Hashes a local file, or looks up a stored one. Returns its address, or `None` for a directory.
+    /// Hashes a local file, or looks up a stored one. Returns its address; `None` for a directory.
     fn stage(&mut self, word: &Text) -> Result<Option<Text>, Failure> {
         let source = source(word.as_os_str())?;
         let staged = match &source {

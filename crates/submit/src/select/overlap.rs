@@ -71,7 +71,7 @@ impl SharedInputs {
     pub(super) fn new(named: &Inputs, here: &Here, has_workspace: bool) -> Self {
         let mut inputs = Vec::new();
         for to in &named.stored_paths {
-            let imported = named.imported.iter().find(|it| it.to == *to);
+            let imported = named.imported.iter().find(|url| url.to == *to);
             inputs.push(PlacedSource {
                 source: imported
                     .map_or("an input of all chunks", |it| &it.url)

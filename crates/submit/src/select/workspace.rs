@@ -303,7 +303,14 @@ impl WorkspaceSelector<'_> {
             .chain(&files.job.inputs.stored_paths)
             .chain(&files.chunks.targets);
         let mut targets: BTreeSet<PathBuf> = targets.map(|to| files.here.path.join(to)).collect();
-        targets.extend(files.job.inputs.built.iter().map(|it| it.path().to_owned()));
+        targets.extend(
+            files
+                .job
+                .inputs
+                .built
+                .iter()
+                .map(|mount| mount.path().to_owned()),
+        );
         if let Some(home) = self.private_home() {
             targets.extend(shipped_rules().iter().map(|(_, inner)| home.join(inner)));
         }

@@ -175,7 +175,7 @@ impl Hints {
     /// The hints of the other recent commands in the same project.
     pub(crate) fn of_others(name: &str) -> Self {
         let project = name.rsplit_once('-').map_or(name, |(project, _)| project);
-        let files = cache_directory().and_then(|it| fs::read_dir(it).ok());
+        let files = cache_directory().and_then(|cache| fs::read_dir(cache).ok());
 
         let mut found = Vec::new();
         for file in files.into_iter().flatten().flatten() {

@@ -1,4 +1,4 @@
-//! Selects the files of a job in copy mode, whose layers hold the whole project, its inputs, and nothing else.
+//! Selects the files of copy mode: the whole project, the job's inputs, and nothing else.
 
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
@@ -171,10 +171,18 @@ impl WorkspaceSelector<'_> {
 
     fn store_whole_project(&mut self) -> Result<(), Failure> {
         let wanted = self.wanted;
-        let Some(project) = self.here.project.as_ref().and_then(|it| self.follow(it)) else {
+        let Some(project) = self
+            .here
+            .project
+            .as_ref()
+            .and_then(|path| self.follow(path))
+        else {
             return Ok(());
         };
-        let repository = wanted.repository.as_ref().and_then(|it| self.follow(it));
+        let repository = wanted
+            .repository
+            .as_ref()
+            .and_then(|path| self.follow(path));
 
         let parts = divide(
             &mut self.scan,
@@ -254,7 +262,7 @@ impl WorkspaceSelector<'_> {
             let is_asked = entry.metadata.is_dir() && entry.verdict.rule == Rule::Ask;
             (entry.needs_consent() || is_asked) && self.scan[entry.parent].is_present
         });
-        left.map(|it| self.here.shown(&it.path)).collect()
+        left.map(|entry| self.here.shown(&entry.path)).collect()
     }
 
     /// The copied files and directories whose text is adapted to the path of the copy.

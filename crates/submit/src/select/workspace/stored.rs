@@ -153,11 +153,19 @@ impl WorkspaceSelector<'_> {
         self.store_named(layer);
 
         let wanted = self.wanted;
-        let Some(project) = self.here.project.as_ref().and_then(|it| self.follow(it)) else {
+        let Some(project) = self
+            .here
+            .project
+            .as_ref()
+            .and_then(|path| self.follow(path))
+        else {
             self.store_modules(layer);
             return Vec::new();
         };
-        let repository = wanted.repository.as_ref().and_then(|it| self.follow(it));
+        let repository = wanted
+            .repository
+            .as_ref()
+            .and_then(|path| self.follow(path));
         let bytes_max = if stores_little { BUDGET } else { u64::MAX };
         let parts = divide(&mut self.scan, project, repository, directory, bytes_max);
 
@@ -258,7 +266,7 @@ impl WorkspaceSelector<'_> {
                 let has_time =
                     (time.s, time.ns.into()) == (file.metadata.mtime(), file.metadata.mtime_nsec());
                 let has_content =
-                    || fs::read(&file.path).is_ok_and(|it| hash_bytes(&it) == earlier.hash());
+                    || fs::read(&file.path).is_ok_and(|bytes| hash_bytes(&bytes) == earlier.hash());
                 earlier.length() == file.metadata.len() && (has_time || has_content())
             })
     }

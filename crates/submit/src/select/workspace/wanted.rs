@@ -41,15 +41,13 @@ const MODULE_VARIABLES: [&str; 15] = [
 pub(super) struct WantedPaths {
     /// See `Grants::repository`.
     pub repository: Option<PathBuf>,
-    /// The program, its interpreter, and the other programs that the command names.
-    pub programs: BTreeSet<PathBuf>,
-    /// The environments that contain `programs` or other named files, with their Python
+    /// The environments that contain the command's programs or other named files, with their Python
     /// installations.
     pub used: BTreeSet<PathBuf>,
     /// The active environments, with their Python installations.
     pub active: BTreeSet<PathBuf>,
     /// The real paths of the environments whose Python may be started on this computer: those that
-    /// the user has activated, and those that contain one of `programs`.
+    /// the user has activated, and those that contain a program of the command.
     pub trusted: BTreeSet<PathBuf>,
     pub interpreters: Vec<SystemPython>,
     /// The directories of `SEARCH_VARIABLES`.
@@ -75,7 +73,6 @@ impl WantedPaths {
             .and_then(git::repository_of_worktree);
         wanted.searched = directories_of(files, &SEARCH_VARIABLES);
         wanted.modules = directories_of(files, &MODULE_VARIABLES);
-        wanted.programs.clone_from(&command.programs);
 
         // Rows may have a million files in one directory, and one of them is as informative as all.
         let mut parents = BTreeSet::new();
@@ -92,7 +89,7 @@ impl WantedPaths {
             let python = prefix_of(&real).filter(|it| is_program && is_python(it));
             if let Some(environment) = environment
                 .or(python)
-                .filter(|it| !is_of_system(it) || here.is_in_project(it))
+                .filter(|path| !is_of_system(path) || here.is_in_project(path))
             {
                 wanted.add_environment(here, environment, true);
 
@@ -157,7 +154,7 @@ impl WantedPaths {
         let modules = self.modules.difference(&self.unvouched);
         let searched = self.searched.iter().chain(modules);
         let searched = searched.filter(|path| !here.is_above_user(path));
-        let searched: BTreeSet<PathBuf> = searched.filter_map(|it| vouched(here, it)).collect();
+        let searched: BTreeSet<PathBuf> = searched.filter_map(|path| vouched(here, path)).collect();
 
         let software = self.used.iter().chain(&self.active);
         let software: BTreeSet<PathBuf> =
@@ -190,12 +187,11 @@ fn environment_of<'a>(here: &Here, path: &'a Path) -> Option<&'a Path> {
     (!here.is_above_user(environment)).then_some(environment)
 }
 
-/// The real path of a file, unless a symlink in the project redirects it to outside the
-/// project.
+/// The real path of a file, unless a symlink in the project redirects it to outside the project.
 pub(super) fn vouched(here: &Here, path: &Path) -> Option<PathBuf> {
     let real = path.canonicalize().ok()?;
     let is_own_symlink = |above: &Path| {
-        let parent = above.parent().and_then(|it| it.canonicalize().ok());
+        let parent = above.parent().and_then(|path| path.canonicalize().ok());
         above.is_symlink() && parent.is_some_and(|parent| here.is_in_project(&parent))
     };
     let is_led_out =
