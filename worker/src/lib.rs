@@ -18,12 +18,5 @@ mod stream;
 pub use command_line::main;
 pub use config::Config;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 /// An error that ends the worker. It is only printed.
 pub type ShellError = Box<dyn std::error::Error>;
-
-/// Locks a mutex, even if a thread has panicked while it held the lock.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -18,11 +18,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use content::LocalIdentity;
 use node::metrics::{About, Exporter};
 use node::{Certificate, Clock, Endpoint, NodeIdentity, PeerClass, signal};
+use parking_lot::Mutex;
 use wire::{Duration, Instant, JobId, MasterAddress, PeerId, Role};
 
 use crate::ShellError;

@@ -29,11 +29,12 @@ use std::io;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use memmap2::{Advice, Mmap};
 use node::exhaustion;
+use parking_lot::Mutex;
 use wire::{FileId, Hash, NodeId};
 
 use crate::compression::compress;
@@ -52,7 +53,6 @@ mod disk;
 mod error;
 mod fingerprint;
 mod layout;
-mod lock;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -68,7 +68,6 @@ pub use error::StoreError;
 use fingerprint::Fingerprint;
 pub use fingerprint::Observation;
 use layout::StoreLayout;
-use lock::lock;
 use upload::StoreUpload;
 pub use upload::{Commit, CommittedFile};
 
@@ -160,13 +159,14 @@ impl Store {
 
     /// Returns whether the store has the file.
     pub fn have(&self, file: FileId) -> bool {
-        !self.disk.is_bad() && lock(&self.files).contains_key(&file)
+        !self.disk.is_bad() && self.files.lock().contains_key(&file)
     }
 
     /// Returns the length of a stored file.
     pub fn length(&self, file: FileId) -> Result<u64, StoreError> {
         self.check_disk()?;
-        lock(&self.files)
+        self.files
+            .lock()
             .get(&file)
             .copied()
             .ok_or(StoreError::FileUnknown(file))
@@ -205,7 +205,7 @@ impl Store {
         let is_unmodified =
             found.is_ok_and(|found| found.len() == length && disk::is_sealed(&found));
         if !is_unmodified {
-            lock(&self.hashes).remove(&file);
+            self.hashes.lock().remove(&file);
         }
         is_unmodified
     }
@@ -240,7 +240,8 @@ impl Store {
 
     /// Returns all stored files with their lengths, ordered by id.
     pub fn list(&self) -> Vec<(FileId, u64)> {
-        lock(&self.files)
+        self.files
+            .lock()
             .iter()
             .map(|(file, length)| (*file, *length))
             .collect()
@@ -248,7 +249,7 @@ impl Store {
 
     /// Returns the number of stored files, and their total length in bytes.
     pub fn totals(&self) -> (u64, u64) {
-        let files = lock(&self.files);
+        let files = self.files.lock();
         (files.len() as u64, files.values().sum())
     }
 
@@ -268,8 +269,8 @@ impl Store {
     /// resumed.
     pub fn begin(&self, upload: u64, length: Option<u64>) -> Result<u64, StoreError> {
         self.check_disk()?;
-        if let Some(known) = lock(&self.uploads).get(&upload) {
-            return Ok(lock(known).held);
+        if let Some(known) = self.uploads.lock().get(&upload) {
+            return Ok(known.lock().held);
         }
 
         let path = self.layout.part(upload);
@@ -289,7 +290,9 @@ impl Store {
             hasher: OutlineHasher::default(),
             is_ending: false,
         };
-        lock(&self.uploads).insert(upload, Arc::new(Mutex::new(new)));
+        self.uploads
+            .lock()
+            .insert(upload, Arc::new(Mutex::new(new)));
         Ok(0)
     }
 
@@ -299,11 +302,13 @@ impl Store {
     /// is full or the announced length is exceeded.
     pub fn write(&self, upload: u64, offset: u64, bytes: &[u8]) -> Result<u64, StoreError> {
         self.check_disk()?;
-        let shared = lock(&self.uploads)
+        let shared = self
+            .uploads
+            .lock()
             .get(&upload)
             .cloned()
             .ok_or(StoreError::UploadUnknown(upload))?;
-        let mut state = lock(&shared);
+        let mut state = shared.lock();
 
         let new_part = state.new_part(offset, bytes);
         if new_part.is_empty() || state.is_ending {
@@ -331,10 +336,10 @@ impl Store {
 
     /// Aborts an upload, if it exists.
     pub fn abort(&self, upload: u64) {
-        let Some(state) = lock(&self.uploads).remove(&upload) else {
+        let Some(state) = self.uploads.lock().remove(&upload) else {
             return;
         };
-        if let Err(error) = self.disk.remove(&lock(&state).path) {
+        if let Err(error) = self.disk.remove(&state.lock().path) {
             tracing::warn!(%error, upload, "cannot delete an aborted upload; it will be deleted at the next start");
         }
     }
@@ -342,7 +347,7 @@ impl Store {
     /// Maps a stored file, to send it without copying.
     pub fn map(&self, file: FileId) -> Result<Arc<Mmap>, StoreError> {
         let path = self.path(file)?;
-        let mut maps = lock(&self.maps);
+        let mut maps = self.maps.lock();
         if let Some(at) = maps.iter().position(|(id, _)| *id == file) {
             let found = maps.remove(at).expect("found above");
             maps.push_back(found.clone());
@@ -363,7 +368,7 @@ impl Store {
     /// Returns a range of a stored file in compressed form, from the cache if possible. The range
     /// must lie within the file.
     pub(crate) fn compressed(&self, key: BlockKey) -> Result<CompressedBlock, StoreError> {
-        let entry = lock(&self.compressed).entry(key);
+        let entry = self.compressed.lock().entry(key);
         if let Some(block) = entry.get() {
             return Ok(block.clone());
         }
@@ -383,7 +388,7 @@ impl Store {
             Some(Arc::new(bytes))
         });
 
-        lock(&self.compressed).on_filled(key);
+        self.compressed.lock().on_filled(key);
         Ok(block.clone())
     }
 
@@ -421,7 +426,8 @@ impl Store {
 
     /// Returns the file with the next higher id.
     pub fn next_after(&self, after: FileId) -> Option<FileId> {
-        lock(&self.files)
+        self.files
+            .lock()
             .range((Bound::Excluded(after), Bound::Unbounded))
             .next()
             .map(|(file, _)| *file)
@@ -433,7 +439,8 @@ impl Store {
         if after >= last {
             Vec::new()
         } else {
-            lock(&self.files)
+            self.files
+                .lock()
                 .range(range)
                 .map(|(file, _)| *file)
                 .collect()
@@ -472,14 +479,14 @@ impl Store {
 
     fn move_out(&self, file: FileId, to: &Path) -> Result<(), StoreError> {
         self.check_disk()?;
-        let _publishing = lock(&self.publishing);
+        let _publishing = self.publishing.lock();
         if let Err(error) = self.disk.move_file(&self.layout.of(file).1, to)
             && error.kind() != io::ErrorKind::NotFound
         {
             return Err(error.into());
         }
 
-        lock(&self.cached).remove(&file);
+        self.cached.lock().remove(&file);
         self.forget(file);
         let _ = self.disk.remove(&self.layout.outline(file));
         self.layout.remove_empty_directories(file);
@@ -497,8 +504,8 @@ impl Store {
     }
 
     fn forget(&self, file: FileId) {
-        lock(&self.files).remove(&file);
-        lock(&self.hashes).remove(&file);
+        self.files.lock().remove(&file);
+        self.hashes.lock().remove(&file);
         self.drop_from_memory(file);
     }
 
@@ -506,8 +513,8 @@ impl Store {
     /// again.
     fn drop_from_memory(&self, file: FileId) {
         // The mapping goes first, or a reader could fill the cache from it again.
-        lock(&self.maps).retain(|(id, _)| *id != file);
-        lock(&self.compressed).remove_file(file);
+        self.maps.lock().retain(|(id, _)| *id != file);
+        self.compressed.lock().remove_file(file);
     }
 
     fn check_disk(&self) -> Result<(), StoreError> {
@@ -552,7 +559,7 @@ impl Store {
         if !self.looks_sealed(file) {
             return None;
         }
-        if let Some(hash) = lock(&self.hashes).get(&file) {
+        if let Some(hash) = self.hashes.lock().get(&file) {
             return Some(*hash);
         }
 
@@ -566,7 +573,7 @@ impl Store {
             Some(hash).filter(|hash| file.names(*hash))?
         };
 
-        lock(&self.hashes).insert(file, hash);
+        self.hashes.lock().insert(file, hash);
         Some(hash)
     }
 
@@ -622,7 +629,7 @@ impl Store {
             Err(error) => return Err(error.into()),
         };
 
-        let _publishing = lock(&self.publishing);
+        let _publishing = self.publishing.lock();
         if fs::symlink_metadata(&path).ok().map(|found| found.ino()) != inode {
             // The file has been replaced in the meantime.
             return Err(StoreError::Unchecked(file));
@@ -652,12 +659,12 @@ impl Store {
             self.disk.seal(open)?;
         }
 
-        let _publishing = lock(&self.publishing);
-        if !lock(&self.files).contains_key(&file) {
+        let _publishing = self.publishing.lock();
+        if !self.files.lock().contains_key(&file) {
             return Err(StoreError::FileUnknown(file));
         }
-        lock(&self.files).insert(file, stat.length);
-        lock(&self.hashes).insert(file, stat.hash);
+        self.files.lock().insert(file, stat.length);
+        self.hashes.lock().insert(file, stat.hash);
         self.drop_from_memory(file);
 
         let kept = fs::read(self.layout.outline(file)).unwrap_or_default();

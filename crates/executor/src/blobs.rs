@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use crate::lock;
+use parking_lot::Mutex;
 
 pub(crate) struct Blobs {
     directory: PathBuf,
@@ -43,7 +43,7 @@ impl Blobs {
                     path: file.to_path_buf(),
                     _file: file,
                 });
-                lock(&self.by_name).insert(name.to_owned(), blob.clone());
+                self.by_name.lock().insert(name.to_owned(), blob.clone());
                 blob
             }
         };
@@ -61,11 +61,11 @@ impl Blobs {
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<Arc<Blob>> {
-        lock(&self.by_name).get(name).cloned()
+        self.by_name.lock().get(name).cloned()
     }
 
     pub(crate) fn remove(&self, name: &str) {
-        lock(&self.by_name).remove(name);
+        self.by_name.lock().remove(name);
     }
 
     pub(crate) fn remove_all(&self) {

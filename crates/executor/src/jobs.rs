@@ -27,7 +27,7 @@ use wire::{
 
 use crate::frame::{self, Definition, Demand};
 use crate::process::{self, Outgoing};
-use crate::{ProcessId, Shared, StartServingFiles, lock, system_failure};
+use crate::{ProcessId, Shared, StartServingFiles, system_failure};
 use workspace::{ExecutorWorkspace, WorkspaceSource, notice_text};
 
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -437,7 +437,7 @@ impl Jobs {
         let Some(mut chunk) = self.chunks.remove(&process) else {
             return;
         };
-        lock(&self.shared.queues).remove(&process);
+        self.shared.queues.lock().remove(&process);
         chunk.files = None;
 
         let about = json!({ "chunk": chunk.name(), "cause": cause, "line": line });

@@ -16,12 +16,13 @@ mod program;
 use std::collections::BTreeMap;
 use std::io::BufReader;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 
 use client::report::Failure;
 use client::{Cluster, Connection};
 use node::channel::{self, Sender};
+use parking_lot::Mutex;
 
 use blobs::Blobs;
 use frame::FromProgram;
@@ -80,7 +81,7 @@ impl Shared {
 
     /// Queues a message for a process, unless that process has exited.
     fn enqueue(&self, process: ProcessId, outgoing: Outgoing) {
-        if let Some(queue) = lock(&self.queues).get(&process) {
+        if let Some(queue) = self.queues.lock().get(&process) {
             let _ = queue.send(outgoing);
         }
     }
@@ -100,7 +101,7 @@ fn read_program(shared: &Shared, socket: UnixStream) -> Result<(), Failure> {
             }
             FromProgram::Forget(name) => {
                 shared.blobs.remove(&name);
-                for queue in lock(&shared.queues).values() {
+                for queue in shared.queues.lock().values() {
                     let _ = queue.send(Outgoing::Forget(name.clone()));
                 }
             }
@@ -123,8 +124,4 @@ fn read_program(shared: &Shared, socket: UnixStream) -> Result<(), Failure> {
 
 fn system_failure(error: std::io::Error) -> Failure {
     Failure::new(wire::ErrorCode::System, error.to_string())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

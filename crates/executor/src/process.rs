@@ -13,7 +13,7 @@ use node::channel::{self, Receiver};
 
 use crate::blobs::Blob;
 use crate::frame::{self, Frame};
-use crate::{ProcessId, Shared, lock};
+use crate::{ProcessId, Shared};
 
 /// Bytes of frames that are passed to Python at once.
 const BATCH_SIZE_MAX: usize = 256 << 10;
@@ -35,7 +35,7 @@ pub(crate) fn start_writer(
     inputs: BTreeSet<String>,
 ) -> io::Result<()> {
     let (queue, queued) = channel::unbounded();
-    lock(&shared.queues).insert(process, queue);
+    shared.queues.lock().insert(process, queue);
 
     let socket = socket.try_clone()?;
     let write = move || {

@@ -1,15 +1,15 @@
 //! Sends frames to the Python program.
 
 use std::os::unix::net::UnixStream;
-use std::sync::Mutex;
 
 use client::OnProgress;
 use client::records::send_all;
 use client::report::Notes;
 use node::Clock;
+use parking_lot::Mutex;
 
+use crate::ProcessId;
 use crate::frame::{self, NOTE, WARNING};
-use crate::{ProcessId, lock};
 
 pub(crate) struct Program {
     socket: Mutex<UnixStream>,
@@ -28,7 +28,7 @@ impl Program {
         let mut bytes = Vec::new();
         frame::append(&mut bytes, kind, &[&process.to_le_bytes(), body]);
         // The reading thread notices if Python has exited.
-        let _ = send_all(&lock(&self.socket), &bytes);
+        let _ = send_all(&self.socket.lock(), &bytes);
     }
 
     /// Sends what `zg submit` would print about the files of a job.

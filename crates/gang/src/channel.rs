@@ -10,10 +10,11 @@
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rustix::net::sockopt;
 use snow::StatelessTransportState;
 use wire::Record;
@@ -156,7 +157,7 @@ fn shake_hands(
 impl Sender {
     pub fn send(&self, message: &Message) -> io::Result<()> {
         let record = message.to_record();
-        let mut sent = self.sent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sent = self.sent.lock();
 
         for start in (0..=record.len()).step_by(PAYLOAD_SIZE_MAX) {
             let payload = &record[start..record.len().min(start + PAYLOAD_SIZE_MAX)];

@@ -15,7 +15,6 @@
 //! cannot begin another session by itself.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
 use axum::http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
 use axum::http::{HeaderMap, Method};
@@ -24,6 +23,7 @@ use content::hash_bytes;
 use crypto_box::aead::OsRng;
 use ledger::action::text::{from_hex, hex};
 use node::{Certificate, Clock};
+use parking_lot::Mutex;
 use wire::query::TokenAccount;
 use wire::record::{AccountRecord, KeyRecord};
 use wire::{Duration, ErrorCode, Instant, Scope};
@@ -283,12 +283,7 @@ impl AccessControl {
 
     /// Returns the owner of a token.
     async fn caller(&self, pool: &Pool, token: AccessToken) -> Result<TokenOwner, Problem> {
-        let cached = self
-            .cache
-            .lock()
-            .expect("no panic while locked")
-            .get(&token)
-            .copied();
+        let cached = self.cache.lock().get(&token).copied();
         if let Some((_, caller)) = cached.filter(|(at, _)| self.clock.now().since(*at) < CACHE_TIME)
         {
             return Ok(caller);
@@ -297,7 +292,7 @@ impl AccessControl {
         let record = find_token(pool, token).await?.account;
         let caller = owner_of(token, record.ok_or_else(unknown)?)?;
 
-        let mut cache = self.cache.lock().expect("no panic while locked");
+        let mut cache = self.cache.lock();
         if cache.len() >= CACHED_TOKENS_MAX {
             cache.clear();
         }

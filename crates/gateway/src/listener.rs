@@ -6,7 +6,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::connect_info::Connected;
@@ -14,6 +14,7 @@ use axum_server::{AddrListener, Address};
 use ledger::Name;
 use node::Clock;
 use node::connection_limit::{Connections, Holder, files_max};
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 
 /// Pause that lets the tasks of closed connections release their file descriptors.
@@ -46,7 +47,9 @@ impl Connected<LimitedAddress> for LimitedAddress {
 impl LimitedAddress {
     /// Counts the connection of this peer against an account.
     pub(crate) fn identify(&self, account: Name) {
-        lock(&self.connections).identify(self.descriptor, Holder::Account(account.0));
+        self.connections
+            .lock()
+            .identify(self.descriptor, Holder::Account(account.0));
     }
 }
 
@@ -71,7 +74,7 @@ impl AddrListener<TcpStream, LimitedAddress> for LimitedListener {
     async fn accept_stream(&self) -> io::Result<(TcpStream, LimitedAddress)> {
         let port = self.address()?.port();
         loop {
-            let has_closed = lock(&self.connections).close_surplus(Clock.now());
+            let has_closed = self.connections.lock().close_surplus(Clock.now());
             if has_closed {
                 tokio::time::sleep(RELEASE_PAUSE).await;
             }
@@ -84,7 +87,7 @@ impl AddrListener<TcpStream, LimitedAddress> for LimitedListener {
                 continue;
             }
 
-            lock(&self.connections).add(descriptor, port, None);
+            self.connections.lock().add(descriptor, port, None);
             // Otherwise the end of a streamed response waits 40 ms for an acknowledgement.
             let _ = stream.set_nodelay(true);
             let peer = LimitedAddress {
@@ -103,8 +106,4 @@ impl AddrListener<TcpStream, LimitedAddress> for LimitedListener {
             connections: self.connections.clone(),
         })
     }
-}
-
-fn lock(connections: &Mutex<Connections>) -> MutexGuard<'_, Connections> {
-    connections.lock().unwrap_or_else(PoisonError::into_inner)
 }

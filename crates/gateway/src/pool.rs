@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use axum::body::{Body, Bytes};
 use client::{Cluster, Connection};
 use ledger::Name;
 use node::channel::{Receiver, Sender, bounded};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -183,7 +184,7 @@ impl TokenPools {
     }
 
     pub fn of(&self, caller: &TokenOwner) -> Pool {
-        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pools = self.pools.lock();
         let key = (caller.account, caller.token);
         if let Some(pool) = pools.get(&key) {
             return pool.clone();

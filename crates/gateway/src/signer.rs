@@ -1,12 +1,11 @@
 //! Signs commands for tasks with the gateway's own account. A personal gateway has no account, and
 //! signs with its user's account instead.
 
-use std::sync::Mutex;
-
 use client::admin::usage::name_in_ledger;
 use client::cluster::key::{self, Secret};
 use client::{Cluster, Connection};
 use ledger::{GATEWAY_ACCOUNT, Kind, Name, action};
+use parking_lot::Mutex;
 use serde_json::Value;
 use wire::{ErrorCode, Role};
 
@@ -60,9 +59,7 @@ impl Signer {
         arguments: &Value,
     ) -> Result<Value, Problem> {
         let body = action::encode(kind, arguments.as_object().expect("an object"))?;
-        let _sending = SENDING
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
+        let _sending = SENDING.lock();
         let reply = connection
             .sign(self.account, &self.secret, kind, &body)
             .map_err(Problem::of_change)?;

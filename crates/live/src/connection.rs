@@ -5,13 +5,12 @@
 
 use std::collections::HashMap;
 use std::io::{self, BufReader, Read, Write};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use node::channel::{self, Sender};
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
-use crate::lock;
 use crate::message::{Reply, Request, encode_frame, read_frame, write_frame};
 
 /// A file server, as a mount sees it.
@@ -48,7 +47,7 @@ impl Connection {
         loop {
             match read_frame(&mut reader, usize::MAX) {
                 Ok((number, reply)) => {
-                    if let Some(caller) = lock(&self.callers).remove(&number) {
+                    if let Some(caller) = self.callers.lock().remove(&number) {
                         let _ = caller.send(reply);
                     }
                 }
@@ -60,7 +59,7 @@ impl Connection {
     fn write(&self, number: u64, request: &Request) {
         let frame = encode_frame(number, request);
         // `receive_replies` notices if the stream has ended.
-        let _ = write_frame(&mut *lock(&self.writer), &frame);
+        let _ = write_frame(&mut *self.writer.lock(), &frame);
     }
 }
 
@@ -68,7 +67,7 @@ impl Backend for Connection {
     fn call(&self, request: Request) -> Result<Reply, Errno> {
         let number = self.last_number.fetch_add(1, Ordering::Relaxed) + 1;
         let (caller, replies) = channel::bounded(1);
-        lock(&self.callers).insert(number, caller);
+        self.callers.lock().insert(number, caller);
         self.write(number, &request);
 
         match replies.recv().expect("a caller is removed by its reply") {

@@ -13,15 +13,9 @@ mod mount;
 mod pool;
 mod server;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use connection::{Backend, Connection};
 pub use mount::routes::{Layout, Route};
 pub use mount::{Mount, MountSources};
 pub use server::paths::errno_of;
 pub use server::policy::{Access, Origin, Policy, Unrestricted};
 pub use server::{FileServer, Session};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

@@ -20,20 +20,21 @@ use std::collections::HashMap;
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::FileType;
 use rustix::io::Errno;
 use zerocopy::IntoBytes;
 
 use crate::connection::Backend;
 use crate::message::{Bytes, DirectoryEntry, Reply, Request};
+use crate::pool;
 use crate::server::FileServer;
 use crate::server::policy::Unrestricted;
-use crate::{lock, pool};
 use fuse::{Arguments, Device, InHeader, InitOut, opcode};
 use handle::Handle;
 use nodes::Nodes;
@@ -112,7 +113,7 @@ impl Mount {
             loop {
                 let (header, arguments) = self.device.receive(&mut buffer)?;
                 if self.answer_in_order(&header, Arguments(&arguments)) == Ok(false) {
-                    lock(&self.pending).insert(header.unique, false);
+                    self.pending.lock().insert(header.unique, false);
                     return Some((header, arguments));
                 }
             }
@@ -120,7 +121,7 @@ impl Mount {
 
         pool::serve(requests, THREADS_MAX, |(header, arguments)| {
             let reply = self.answer(&header, Arguments(&arguments));
-            lock(&self.pending).remove(&header.unique);
+            self.pending.lock().remove(&header.unique);
             self.device.reply(header.unique, reply);
         });
     }
@@ -141,7 +142,7 @@ impl Mount {
                 }
             }
             opcode::INTERRUPT => {
-                let mut pending = lock(&self.pending);
+                let mut pending = self.pending.lock();
                 pending.entry(arguments.take()?).and_modify(|it| *it = true);
             }
             // `close` does not wait for this, and its caller may lock the file again at once.
@@ -195,7 +196,7 @@ impl Mount {
             opcode::READDIR => self.read_directory(unique, node, &arguments.take()?),
             opcode::FSYNCDIR => self.sync_directory(node),
             opcode::RELEASEDIR => {
-                lock(&self.listings).remove(&arguments.take()?);
+                self.listings.lock().remove(&arguments.take()?);
                 Ok(Vec::new())
             }
 
@@ -214,7 +215,7 @@ impl Mount {
     }
 
     fn nodes(&self) -> MutexGuard<'_, Nodes> {
-        lock(&self.nodes)
+        self.nodes.lock()
     }
 
     fn path(&self, node: u64) -> Result<PathBuf, Errno> {
@@ -226,7 +227,7 @@ impl Mount {
     }
 
     fn place(&self, path: &Path) -> Place<'_> {
-        let route = lock(&self.routes).of(path);
+        let route = self.routes.lock().of(path);
         let served = path.strip_prefix(&self.layout.served).ok();
         let (backend, path) = match (route, served) {
             (Route::Live, Some(served)) => (&self.server, served.into()),
@@ -273,7 +274,7 @@ impl Mount {
 
             thread::sleep(pause);
             pause = PAUSE_MAX.min(pause * 2);
-            if lock(&self.pending).get(&unique) == Some(&true) {
+            if self.pending.lock().get(&unique) == Some(&true) {
                 return Err(Errno::INTR);
             }
         }

@@ -3,11 +3,10 @@
 //! The thread that has received a request also handles it, which saves a context switch. Another
 //! thread receives meanwhile, so a slow request delays no other.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, Scope};
 
-use crate::lock;
+use parking_lot::Mutex;
 
 struct Pool<R, H> {
     requests: Mutex<R>,
@@ -37,7 +36,7 @@ impl<R: Iterator + Send, H: Fn(R::Item) + Sync> Pool<R, H> {
     fn work<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>) {
         loop {
             self.idle.fetch_add(1, Ordering::SeqCst);
-            let request = lock(&self.requests).next();
+            let request = self.requests.lock().next();
             let was_last = self.idle.fetch_sub(1, Ordering::SeqCst) == 1;
             let Some(request) = request else { return };
 

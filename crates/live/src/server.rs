@@ -16,17 +16,18 @@ use std::io::{BufReader, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use node::Clock;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use rustix::io::Errno;
 
 use crate::connection::Backend;
 use crate::message::{
     Attributes, REQUEST_SIZE_MAX, Reply, Request, encode_frame, read_frame, write_frame,
 };
-use crate::{lock, pool};
+use crate::pool;
 use files::OpenFile;
 use locks::RecordLocks;
 use paths::{PLACE, checked, errno_of};
@@ -88,7 +89,7 @@ impl FileServer {
 
     /// Keeps renames and links out.
     fn share_names(&self) -> RwLockReadGuard<'_, ()> {
-        self.names.read().unwrap_or_else(PoisonError::into_inner)
+        self.names.read()
     }
 }
 
@@ -116,7 +117,7 @@ impl Session {
             let reply = reply.unwrap_or_else(|errno| Reply::Failed(errno.raw_os_error()));
             let frame = encode_frame(number, &reply);
             // If the stream has ended, the next read notices.
-            let _ = write_frame(&mut *lock(&writer), &frame);
+            let _ = write_frame(&mut *writer.lock(), &frame);
         });
         self.close();
     }
@@ -124,13 +125,10 @@ impl Session {
     /// Waits for the requests in progress, and releases all files and locks. No later request has
     /// any effect.
     pub fn close(&self) {
-        let mut is_closed = self
-            .is_closed
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut is_closed = self.is_closed.write();
         *is_closed = true;
 
-        let handles = Vec::from_iter(lock(&self.files).keys().copied());
+        let handles = Vec::from_iter(self.files.lock().keys().copied());
         for handle in handles {
             self.close_file(handle);
         }
@@ -193,7 +191,7 @@ impl Session {
 
     fn attributes(&self, metadata: &Metadata) -> Attributes {
         let now_s = (Clock::new().wall().0 / 1_000_000) as i64;
-        let writers = lock(&self.server.writers);
+        let writers = self.server.writers.lock();
         let mut writers = writers.get(&id_of(metadata)).into_iter().flatten();
 
         Attributes {
@@ -215,10 +213,7 @@ impl Session {
 
 impl Backend for Session {
     fn call(&self, request: Request) -> Result<Reply, Errno> {
-        let is_closed = self
-            .is_closed
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let is_closed = self.is_closed.read();
         if *is_closed {
             return Err(Errno::SHUTDOWN);
         }

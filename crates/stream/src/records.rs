@@ -3,8 +3,9 @@
 use std::io::{self, ErrorKind, Read};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::io::retry_on_intr;
 use rustix::net::SendFlags;
 use wire::Record;
@@ -36,7 +37,7 @@ impl RecordSocket {
         let body = record.to_record();
         let frame = [&(body.len() as u32).to_le_bytes()[..], &body].concat();
 
-        let _sending = self.sending.lock().unwrap_or_else(PoisonError::into_inner);
+        let _sending = self.sending.lock();
         send_all(&self.socket, &frame)
     }
 

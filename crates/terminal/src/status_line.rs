@@ -6,7 +6,8 @@
 //! programs never share a line of the terminal.
 
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::{Mutex, MutexGuard};
 
 const ERASE_LINE: &str = "\r\x1b[K";
 const ERASE_LINE_ABOVE: &str = "\x1b[A\x1b[K";
@@ -38,7 +39,7 @@ enum CursorLine {
 
 impl Screen {
     fn lock() -> MutexGuard<'static, Self> {
-        SCREEN.lock().unwrap_or_else(PoisonError::into_inner)
+        SCREEN.lock()
     }
 
     /// Returns the text that puts the cursor at the start of an empty line.

@@ -1,13 +1,14 @@
 //! Replicates files to other storage nodes, on threads that may block.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use content::{
     FetchError, LocalIdentity, PutError, ReplicaAddress, ReplicaClient, ReplicaClients, Source,
     Stat, Store,
 };
 use node::{Clock, EndpointError};
+use parking_lot::Mutex;
 use wire::record::NodeRecord;
 use wire::{Duration, ErrorCode, FileId, NodeId};
 
@@ -65,7 +66,7 @@ impl Replicator {
         is_awaited: bool,
     ) -> DiskOutput {
         let unavailable = self.unavailable.clone();
-        let unavailable = || unavailable.lock().unwrap_or_else(PoisonError::into_inner);
+        let unavailable = || unavailable.lock();
         if is_awaited && unavailable().contains(&to.node) {
             return DiskOutput::Copied {
                 files: Vec::new(),

@@ -1,9 +1,10 @@
 //! What a worker knows about its machine before its loop starts.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use content::LocalIdentity;
+use parking_lot::Mutex;
 use wire::capabilities::MissingCapability;
 
 use super::directory::Directory;

@@ -1,12 +1,11 @@
 //! The list of storage nodes, and a thread's connections to them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use content::{LocalIdentity, ReplicaAddress, ReplicaClient, ReplicaClients};
 use node::EndpointError;
+use parking_lot::Mutex;
 use wire::record::NodeRecord;
-
-use crate::lock;
 
 /// The list of storage nodes, updated by the main loop and read by helper threads.
 #[derive(Clone, Debug, Default)]
@@ -28,11 +27,11 @@ impl StorageList {
             .filter(|node| !node.endpoint.is_empty())
             .map(ReplicaAddress::of_node)
             .collect();
-        *lock(&self.0) = addresses;
+        *self.0.lock() = addresses;
     }
 
     pub(crate) fn addresses(&self) -> Vec<ReplicaAddress> {
-        lock(&self.0).clone()
+        self.0.lock().clone()
     }
 }
 

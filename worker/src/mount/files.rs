@@ -15,12 +15,13 @@ mod traced;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread;
 use std::time::Duration;
 
 use content::{BlockState, Cached, FetchError, Fetching, NeededData, Observation, Wanted};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use sandbox::{Ancestry, is_ending, origin_of};
 use wire::limit::BLOCK_SIZE;
 use wire::record::InputCounts;
@@ -37,7 +38,6 @@ use super::policy::{FileFacts, IdleFiles, OpenCounts, OpenMode};
 use super::trace::Traces;
 use super::waiting::WaitingRequests;
 use crate::core::Disturbance;
-use crate::lock;
 
 pub(super) use read::ReadRequest;
 use read_pins::ReadPins;
@@ -189,11 +189,11 @@ impl<K: Kernel> FileServer<K> {
     }
 
     pub(super) fn inodes(&self) -> RwLockReadGuard<'_, InodeTable> {
-        self.inodes.read().unwrap_or_else(PoisonError::into_inner)
+        self.inodes.read()
     }
 
     pub(super) fn inodes_mut(&self) -> RwLockWriteGuard<'_, InodeTable> {
-        self.inodes.write().unwrap_or_else(PoisonError::into_inner)
+        self.inodes.write()
     }
 
     /// Records that a program is about to receive an error for the file. `reader` is the process id
@@ -217,7 +217,7 @@ impl<K: Kernel> FileServer<K> {
 
     /// Keeps the most severe error of each process or job.
     fn note_missed(&self, affected: impl IntoIterator<Item = Missed>, error: &InputError) {
-        let mut missed = lock(&self.missed);
+        let mut missed = self.missed.lock();
         for who in affected {
             let known = missed.entry(who).or_insert_with(|| error.clone());
             if known.kind == Disturbance::Temporary || known.kind < error.kind {
@@ -245,7 +245,7 @@ impl<K: Kernel> FileServer<K> {
     /// Closes all cache files that are registered for passthrough but not open, so that evicting
     /// them frees disk space.
     pub(super) fn close_idle_files(&self) {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         while let Some(inode) = open.idle.pop_over(0) {
             open.remove_unused(inode);
         }
@@ -295,7 +295,7 @@ impl<K: Kernel> FileServer<K> {
 
     /// Calls `check_for_change` for every open file.
     pub(super) fn check_open_files(&self) {
-        let open: Vec<Arc<OpenFile>> = lock(&self.open).files.values().cloned().collect();
+        let open: Vec<Arc<OpenFile>> = self.open.lock().files.values().cloned().collect();
         open.iter()
             .for_each(|open_file| self.check_for_change(open_file));
     }
@@ -316,7 +316,7 @@ impl<K: Kernel> FileServer<K> {
         {
             // Set the flag and record the jobs under one lock: a thread that sees the flag must
             // also see the jobs.
-            let mut missed = lock(&self.missed);
+            let mut missed = self.missed.lock();
             if open_file.is_changed.swap(true, Ordering::Relaxed) {
                 return;
             }
@@ -328,13 +328,13 @@ impl<K: Kernel> FileServer<K> {
         }
         tracing::error!(%file, "an input was changed while it was open: chunks that read it run again");
         Counts::add(&self.counts.failed, 1);
-        lock(&self.open).changed.insert(open_file.inode);
+        self.open.lock().changed.insert(open_file.inode);
     }
 
     /// Forgets the open files of an earlier connection.
     pub(super) fn reset_open_files(&self) {
-        let next = lock(&self.open).next;
-        *lock(&self.open) = OpenFiles::new(next);
+        let next = self.open.lock().next;
+        *self.open.lock() = OpenFiles::new(next);
     }
 
     pub(super) fn open(
@@ -398,14 +398,14 @@ impl<K: Kernel> FileServer<K> {
             return self.opened(reply, open_file, None);
         }
         let shared = {
-            let mut open = lock(&self.open);
+            let mut open = self.open.lock();
             open.idle.remove(inode);
             open.by_inode
                 .entry(inode)
                 .or_insert_with(OpenInode::new)
                 .clone()
         };
-        let mut open_inode = lock(&shared);
+        let mut open_inode = shared.lock();
         let mut mode = open_inode.counts.decide(facts);
         if mode == OpenMode::Wait {
             drop(open_inode);
@@ -566,7 +566,7 @@ impl<K: Kernel> FileServer<K> {
         Counts::add(&self.counts.missed, open_file.is_miss().into());
         let mode = open_file.mode();
         let (number, keeps_pages) = {
-            let mut open = lock(&self.open);
+            let mut open = self.open.lock();
             let keeps_pages =
                 mode == OpenMode::Passthrough || !open.changed.remove(&open_file.inode);
             open.next += 1;
@@ -589,11 +589,11 @@ impl<K: Kernel> FileServer<K> {
     pub(super) fn release(&self, number: u64) {
         // Check the file before removing it from the list. A concurrent `check_open_files` must
         // either still find the file or see the outcome of this check.
-        let open_file = lock(&self.open).files.get(&number).cloned();
+        let open_file = self.open.lock().files.get(&number).cloned();
         open_file
             .iter()
             .for_each(|open_file| self.check_for_change(open_file));
-        let Some(open_file) = lock(&self.open).files.remove(&number) else {
+        let Some(open_file) = self.open.lock().files.remove(&number) else {
             return;
         };
         if let Some((cached, _)) = &open_file.cached {
@@ -604,11 +604,11 @@ impl<K: Kernel> FileServer<K> {
         let (inode, Some(mode)) = (open_file.inode, open_file.counted) else {
             return;
         };
-        let Some(shared) = lock(&self.open).by_inode.get(&inode).cloned() else {
+        let Some(shared) = self.open.lock().by_inode.get(&inode).cloned() else {
             return;
         };
         let keeps_backing = {
-            let mut open_inode = lock(&shared);
+            let mut open_inode = shared.lock();
             match mode {
                 OpenMode::Passthrough => open_inode.counts.passthrough -= 1,
                 OpenMode::Cached | OpenMode::Wait => open_inode.counts.cached -= 1,
@@ -616,7 +616,7 @@ impl<K: Kernel> FileServer<K> {
             open_inode.backing.is_some() && open_inode.counts.is_idle()
         };
         drop(shared);
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         if keeps_backing {
             open.idle.touch(inode);
         }
@@ -717,8 +717,7 @@ impl<K: Kernel> OpenFiles<K> {
         // If another thread holds a reference, it is about to open or close the file and will call
         // this again.
         let open_inode = self.by_inode.get_mut(&inode).and_then(Arc::get_mut);
-        let open_inode = open_inode
-            .map(|open_inode| open_inode.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let open_inode = open_inode.map(Mutex::get_mut);
         if open_inode.is_some_and(|open_inode| open_inode.counts.is_idle()) {
             self.by_inode.remove(&inode);
         }

@@ -2,10 +2,9 @@
 
 pub(crate) mod neighbours;
 
-use std::sync::Mutex;
-
 use content::WantedRange;
 use content::tree::{Entry, PACKED_SIZE_MAX, TreeError};
+use parking_lot::Mutex;
 use wire::limit::BLOCK_SIZE;
 use wire::workspace::{ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 use wire::{EntryKind, EntryTime, FileId, Hash};

@@ -7,10 +7,11 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use node::channel::{Receiver, RecvTimeoutError};
+use parking_lot::Mutex;
 use rustix::process::geteuid;
 use sandbox::NamespaceFiles;
 use wire::{FileId, JobId, NodeId};
@@ -20,7 +21,6 @@ use super::mount_table::{self, MountKind, remove_directories, unmount_all};
 use super::namespace::MountNamespace;
 use super::session::{FuseConnection, Fuser, NameInvalidator};
 use crate::host::subprocess;
-use crate::lock;
 
 /// Kernel readahead for sequential reads, in KiB: the size of the kernel's largest request.
 const READ_AHEAD_KIB: u32 = 1024;
@@ -93,7 +93,7 @@ enum Place {
 /// Makes the kernel forget the name of a job.
 pub(super) fn invalidate_job(current: &Mutex<Option<CurrentMount>>, job: JobId) {
     // Cloned, because the call may wait for the kernel and the main loop needs the lock.
-    let names = lock(current).as_ref().map(|mount| mount.names.clone());
+    let names = current.lock().as_ref().map(|mount| mount.names.clone());
     if let Some(names) = names {
         names.forget_job(job);
     }
@@ -147,7 +147,7 @@ impl Keeper {
         // If the descriptor cannot be cloned, the mount cannot be monitored, so it is reported as
         // absent.
         let devices: io::Result<_> = connections.iter().map(FuseConnection::device).collect();
-        *lock(&self.current) = devices.ok().map(|devices| CurrentMount {
+        *self.current.lock() = devices.ok().map(|devices| CurrentMount {
             number: self.mounts,
             devices,
             namespaces,
@@ -160,7 +160,7 @@ impl Keeper {
     fn mount_in_namespace(&self) -> Result<(Connections, Place), MountError> {
         let source = mount_table::source(self.settings.node, self.settings.boot);
         let (namespace, devices) = {
-            let _gate = lock(&self.settings.gate);
+            let _gate = self.settings.gate.lock();
             MountNamespace::create(&self.settings.path(), &source).map_err(MountError::Namespace)?
         };
 
@@ -284,7 +284,7 @@ impl Keeper {
     }
 
     fn start_watchdog(&self) -> io::Result<Watchdog> {
-        let _gate = lock(&self.settings.gate);
+        let _gate = self.settings.gate.lock();
         Watchdog::start(
             &self.settings.path(),
             &mount_table::source(self.settings.node, self.settings.boot),
@@ -292,7 +292,7 @@ impl Keeper {
     }
 
     fn unmount(&mut self) {
-        *lock(&self.current) = None;
+        *self.current.lock() = None;
         // A mount in namespaces ends when the last sandbox in them does.
         let Some((connections, Place::Machine(watchdog))) = self.mounted.take() else {
             return;

@@ -7,11 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use content::segment::Segment;
 use content::{Expected, Hasher, PlacedResult, compose_tree};
+use parking_lot::Mutex;
 use wire::limit::BLOCK_SIZE;
 use wire::record::{ChunkRecord, SegmentRecord};
 use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
@@ -19,7 +20,6 @@ use wire::workspace::{OUTSIDE_RESULTS, is_outside_result};
 use wire::{ArraySpec, ChunkRange, EntryKind, FileAddress, FileId, Hash, JobId};
 
 use super::fetcher::{InputError, PARALLEL_READS_MAX, StoredReader};
-use crate::lock;
 
 /// Number of chunks per page of a listing.
 pub const PAGE_CHUNKS: u32 = 512;
@@ -204,24 +204,25 @@ impl Listing {
         let sparse = found
             .into_iter()
             .filter(|(_, entry, _)| !entry.holes.is_empty());
-        lock(&self.sparse)
+        self.sparse
+            .lock()
             .extend(sparse.map(|(_, entry, place)| (FileId::of(entry.hash), (entry, place))));
         Ok(bytes)
     }
 
     /// True if this is a listed sparse result. Storage has only its data, without the holes.
     pub fn is_sparse(&self, file: FileId) -> bool {
-        lock(&self.sparse).contains_key(&file)
+        self.sparse.lock().contains_key(&file)
     }
 
     /// Rebuilds a sparse result in the cache, unless it is already there.
     pub fn restore(&self, file: FileId, from: &StoredReader<'_>) -> Result<(), InputError> {
-        let Some((entry, place)) = lock(&self.sparse).get(&file).cloned() else {
+        let Some((entry, place)) = self.sparse.lock().get(&file).cloned() else {
             return Ok(());
         };
 
         // The kernel sends several reads of a file at once.
-        let _restoring = lock(&self.restoring);
+        let _restoring = self.restoring.lock();
         restore(&entry, place, from)
     }
 
@@ -230,7 +231,7 @@ impl Listing {
         position: usize,
         from: &StoredReader<'_>,
     ) -> Result<Arc<Segment>, InputError> {
-        if let Some((last, segment)) = &*lock(&self.segment)
+        if let Some((last, segment)) = &*self.segment.lock()
             && *last == position
         {
             return Ok(segment.clone());
@@ -252,7 +253,7 @@ impl Listing {
         }
 
         let segment = Arc::new(segment);
-        *lock(&self.segment) = Some((position, segment.clone()));
+        *self.segment.lock() = Some((position, segment.clone()));
         Ok(segment)
     }
 }
@@ -367,7 +368,7 @@ pub fn restore(
     let file = FileId::of(entry.hash);
     let is_cached = store.have(file);
     let proof = (file, place.map(|place| (place.file, place.piece)));
-    if is_cached && lock(&PROVEN).contains(&proof) {
+    if is_cached && PROVEN.lock().contains(&proof) {
         return Ok(());
     }
     if entry.length > RESTORED_SIZE_MAX {
@@ -391,7 +392,7 @@ pub fn restore(
         restored.inspect_err(|_| store.abort(upload))?;
     }
 
-    let mut proven = lock(&PROVEN);
+    let mut proven = PROVEN.lock();
     if proven.len() == PROVEN_MAX {
         proven.clear();
     }

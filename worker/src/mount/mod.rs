@@ -12,18 +12,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 
 use content::workspace::Workspace;
 use fetcher::{FetcherHandle, FileCache, InputError};
 use node::channel::{self, Orders};
+use parking_lot::Mutex;
 use sandbox::NamespaceFiles;
 use wire::record::InputCounts;
 use wire::workspace::LayerReads;
 use wire::{FileId, JobId};
 
-use crate::lock;
 use crate::plan::workspace::TreeBytes;
 
 pub mod fetcher;
@@ -111,14 +111,14 @@ impl Mount {
     /// Returns the number of the current mount, counted from 1. Returns `None` if nothing is
     /// mounted: programs would find no inputs.
     pub fn current(&self) -> Option<u64> {
-        let current = lock(&self.current);
+        let current = self.current.lock();
         let mount = current.as_ref()?;
         (session::count_closed(&mount.devices) == Ok(0)).then_some(mount.number)
     }
 
     /// The namespaces of the current mount, unless it is mounted directly on the host.
     pub fn namespaces(&self) -> Option<NamespaceFiles> {
-        lock(&self.current).as_ref()?.namespaces.clone()
+        self.current.lock().as_ref()?.namespaces.clone()
     }
 
     /// Checks whether any open file has changed since it was opened. `take_missed` returns the
@@ -130,7 +130,7 @@ impl Mount {
     /// Returns the processes and jobs that could not read an input, or may have read wrong data,
     /// since the last call. Each is recorded before its program receives the error.
     pub fn take_missed(&self) -> BTreeMap<Missed, InputError> {
-        std::mem::take(&mut lock(&self.server.missed))
+        std::mem::take(&mut self.server.missed.lock())
     }
 
     /// Fails the reads that are waiting for storage although their programs are being stopped:
@@ -185,19 +185,19 @@ impl Mount {
     /// used the inputs yet.
     pub fn trace(&self, inputs: JobId, workspace: WorkspacePlace) -> Result<(), BaseWithdrawn> {
         let root = self.server.inodes().root_of(inputs).ok_or(BaseWithdrawn)?;
-        lock(&self.server.traces).begin(inputs, root, workspace);
+        self.server.traces.lock().begin(inputs, root, workspace);
         Ok(())
     }
 
     /// Adds the worker's own directories to the traced inputs of a run of `job`.
     pub fn trace_machine(&self, inputs: JobId, job: JobId, view: Arc<MachineView>) {
-        lock(&self.server.machine).begin(inputs, job, view);
+        self.server.machine.lock().begin(inputs, job, view);
     }
 
     /// Ends a trace. Programs can no longer use its inputs.
     pub fn take_trace(&self, inputs: JobId) -> Option<(UsedPaths, MachineReads)> {
-        let machine = lock(&self.server.machine).end(inputs);
-        let used = lock(&self.server.traces).end(inputs)?;
+        let machine = self.server.machine.lock().end(inputs);
+        let used = self.server.traces.lock().end(inputs)?;
         Some((used, machine))
     }
 
@@ -228,14 +228,14 @@ impl Mount {
         self.take_trace(job);
         let files = self.server.inodes_mut().withdraw(job);
         // If the queue is full, the kernel keeps a stale name in its cache.
-        if let Some((withdrawn, _)) = &*lock(&self.keeper) {
+        if let Some((withdrawn, _)) = &*self.keeper.lock() {
             let _ = withdrawn.try_send(Withdrawn { job, files });
         }
     }
 
     /// Unmounts, even if the file system is in use.
     pub fn close(&self) {
-        let Some((withdrawn, keeper)) = lock(&self.keeper).take() else {
+        let Some((withdrawn, keeper)) = self.keeper.lock().take() else {
             return;
         };
         drop(withdrawn);

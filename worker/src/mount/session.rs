@@ -27,7 +27,6 @@ use super::input::Attr;
 use super::kernel::{Kernel, Validity};
 use super::machine::{MachineListing, is_of_machine};
 use super::mount_table::MountKind;
-use crate::lock;
 
 /// How long the kernel may cache names and attributes. Visible files never change, and removed
 /// names are invalidated explicitly.
@@ -241,7 +240,7 @@ impl Filesystem for FuseHandler {
 
     fn getattr(&self, _: &Request, inode: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         if is_of_machine(inode.0) {
-            return match lock(&self.server.machine).node(inode.0) {
+            return match self.server.machine.lock().node(inode.0) {
                 Some(node) => reply.attr(&TTL, &file_attr(&node.attr(inode.0))),
                 None => reply.error(Errno::ENOENT),
             };
@@ -260,7 +259,7 @@ impl Filesystem for FuseHandler {
 
     fn readlink(&self, _: &Request, inode: INodeNo, reply: ReplyData) {
         if is_of_machine(inode.0) {
-            return match lock(&self.server.machine).node(inode.0) {
+            return match self.server.machine.lock().node(inode.0) {
                 Some(node) => reply.data(&node.entry.target),
                 None => reply.error(Errno::ENOENT),
             };

@@ -3,9 +3,9 @@
 //! They may wait for minutes, and a process cannot be killed until the worker has answered its
 //! request. So the requests of processes that are being stopped are failed early.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 
-use crate::lock;
+use parking_lot::Mutex;
 
 /// The reply to a waiting request. The first thread to take it answers the request.
 pub(super) struct SharedReply<R> {
@@ -15,11 +15,11 @@ pub(super) struct SharedReply<R> {
 
 impl<R> SharedReply<R> {
     pub(super) fn take(&self) -> Option<R> {
-        lock(&self.reply).take()
+        self.reply.lock().take()
     }
 
     pub(super) fn is_taken(&self) -> bool {
-        lock(&self.reply).is_none()
+        self.reply.lock().is_none()
     }
 }
 
@@ -59,7 +59,7 @@ impl WaitingRequests {
             fail,
         });
         let reply = Arc::downgrade(&shared) as Weak<SharedReply<R>>;
-        lock(&self.0).push(WaitingRequest {
+        self.0.lock().push(WaitingRequest {
             reader,
             reply,
             is_slow: false,
@@ -69,7 +69,7 @@ impl WaitingRequests {
 
     /// The processes whose requests were already waiting at the last call of `fail_slow`.
     pub(super) fn slow_readers(&self) -> Vec<u32> {
-        let requests = lock(&self.0);
+        let requests = self.0.lock();
         let slow = requests
             .iter()
             .filter(|request| request.is_slow && request.reply.strong_count() > 0);
@@ -80,7 +80,7 @@ impl WaitingRequests {
     /// their process.
     pub(super) fn fail_slow(&self, is_ending: impl Fn(u32) -> bool) {
         let mut slow = Vec::new();
-        lock(&self.0).retain_mut(|request| {
+        self.0.lock().retain_mut(|request| {
             let Some(reply) = request.reply.upgrade() else {
                 return false;
             };

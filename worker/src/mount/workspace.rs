@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use node::Clock;
+use parking_lot::{Condvar, Mutex};
 use wire::workspace::{FileRequest, JobWorkspace, WorkspaceUpdate};
 use wire::{Instant, JobId};
 
@@ -14,7 +15,6 @@ use super::fetcher::InputError;
 use super::input::InputTree;
 use super::waiting::SharedReply;
 use crate::core::Disturbance;
-use crate::lock;
 
 /// Maximum number of hidden paths that a note lists.
 const HIDDEN_MAX: usize = 8;
@@ -124,24 +124,24 @@ impl MountedWorkspace {
 
     /// Some of the hidden paths that the job's programs on this worker have looked for.
     pub fn hidden_paths(&self) -> BTreeSet<PathBuf> {
-        lock(&self.hidden).clone()
+        self.hidden.lock().clone()
     }
 
     pub(super) fn note_hidden(&self, path: PathBuf) {
-        let mut hidden = lock(&self.hidden);
+        let mut hidden = self.hidden.lock();
         if hidden.len() < HIDDEN_MAX {
             hidden.insert(path);
         }
     }
 
     pub fn note_start(&self, slot_process: u32) {
-        lock(&self.starts).insert(slot_process, Clock::new().now());
+        self.starts.lock().insert(slot_process, Clock::new().now());
     }
 
     /// How long a run waits for an upload, starting at `since`. A program that a Docker Engine has
     /// started has no slot process.
     pub(super) fn patience(&self, slot_process: Option<u32>, since: Instant) -> Duration {
-        let started_at = slot_process.and_then(|process| lock(&self.starts).get(&process).copied());
+        let started_at = slot_process.and_then(|process| self.starts.lock().get(&process).copied());
         let ran = between(started_at.unwrap_or(self.mounted_at), since);
         ran.max(self.patience_min)
     }

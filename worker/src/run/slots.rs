@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use node::remove::remove_tree;
+use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
@@ -22,7 +23,6 @@ use super::slot::Slot;
 use crate::core::SlotIndex;
 use crate::host::directory::{Directory, HELD_ENTRIES_MAX, Held};
 use crate::host::sweep::Sweeper;
-use crate::lock;
 use crate::mount::Mount;
 use crate::plan::container::CONTAINER;
 use crate::plan::slot::SlotNeeds;
@@ -463,7 +463,7 @@ impl SlotPool {
         };
 
         let link = {
-            let _gate = lock(&self.gate);
+            let _gate = self.gate.lock();
             SlotLink::spawn(Path::new(WORKER_EXECUTABLE), settings)?
         };
         // Closing the socket of the previous process has removed it from the epoll set.

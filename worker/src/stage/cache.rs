@@ -12,15 +12,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Weak};
 
 use content::{Cached, Outline, Quota, Source, Store, StoreError};
 use node::disk::free_bytes;
+use parking_lot::{Mutex, MutexGuard};
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::{FileId, Hash, JobId};
 
 use crate::host::disk::mebibytes;
-use crate::lock;
 use crate::mount::AWAITED_SIZE_MAX;
 use crate::mount::fetcher::{CachePin, FileCache};
 
@@ -152,7 +152,7 @@ impl Cache {
 
     /// Like `used`, but returns `None` instead of waiting while files are being evicted.
     pub(crate) fn used_now(&self) -> Option<u64> {
-        self.state.try_lock().ok().map(|state| state.quota.used())
+        self.state.try_lock().map(|state| state.quota.used())
     }
 
     /// The complete, partial and borrowed files.
@@ -383,7 +383,7 @@ impl Cache {
     }
 
     fn state(&self) -> MutexGuard<'_, CacheState> {
-        lock(&self.state)
+        self.state.lock()
     }
 }
 

@@ -3,12 +3,13 @@
 //! The order of the steps, and the choice between mounting and writing, are decided here.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::{fs, io};
 
 use job::WriteOrder;
 use job::store::STORES_VARIABLE;
 use node::remove::remove_tree;
+use parking_lot::Mutex;
 use sandbox::SharedInputs;
 use wire::path::as_path;
 use wire::{EntryTime, JobId};

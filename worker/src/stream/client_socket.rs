@@ -2,13 +2,13 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use node::channel::{self, Sender};
+use parking_lot::Mutex;
 
 use super::spawn;
-use crate::lock;
 
 pub(crate) struct ClientSocket {
     socket: Arc<Mutex<Option<OwnedFd>>>,
@@ -24,7 +24,7 @@ impl ClientSocket {
         let unattached = socket.clone();
         spawn("client-socket", move || {
             if client.recv_timeout(timeout).is_err() {
-                lock(&unattached).take();
+                unattached.lock().take();
             }
         })?;
         Ok(Self { socket, attached })
@@ -32,7 +32,7 @@ impl ClientSocket {
 
     /// Returns `None` if the client comes too late, or for the second time.
     pub(crate) fn take(&self) -> Option<OwnedFd> {
-        let socket = lock(&self.socket).take();
+        let socket = self.socket.lock().take();
         let _ = self.attached.send(());
         socket
     }

@@ -8,12 +8,13 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use node::Clock;
 use node::channel::{self, Orders, Receiver};
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify;
 use rustix::io::Errno;
@@ -22,7 +23,6 @@ use wire::stream::{FromChunk, ToChunk};
 use wire::{Instant, OutputStream};
 
 use crate::host::directory::stream_of;
-use crate::lock;
 use crate::output::read_spool;
 
 /// Interval at which a follower checks whether its client has disconnected.
@@ -96,7 +96,7 @@ impl SpoolWatcher {
         let inotify = self.inotify.clone()?;
         let spool = stream_of(slot, OutputStream::Output).parent()?.to_owned();
 
-        let mut watches = lock(&self.watches);
+        let mut watches = self.watches.lock();
         let number = inotify::add_watch(&*inotify, spool, inotify::WatchFlags::MODIFY).ok()?;
         watches.entry(number).or_default().push(waker.clone());
         Some(Watch {
@@ -110,7 +110,7 @@ impl SpoolWatcher {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        let mut watches = lock(&self.watches);
+        let mut watches = self.watches.lock();
         let wakers = watches.entry(self.number).or_default();
         wakers.retain(|waker| !Arc::ptr_eq(waker, &self.waker));
 
@@ -131,7 +131,7 @@ fn wake_followers(inotify: &OwnedFd, watches: &Watches) {
             Err(Errno::INTR) => continue,
             Err(error) => return tracing::error!(%error, "cannot watch the output of runs"),
         };
-        for waker in lock(watches).get(&number).into_iter().flatten() {
+        for waker in watches.lock().get(&number).into_iter().flatten() {
             // If the channel is full, a wakeup is already pending.
             let _ = waker.try_send(());
         }

@@ -10,9 +10,10 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{ioctl_fionbio, ioctl_fionread};
 use rustix::pipe::fcntl_setpipe_size;
@@ -22,7 +23,6 @@ use wire::stream::{ClientStdin, FromChunk, OFFER_SIZE_MAX, ToChunk};
 
 use super::client_socket::ClientSocket;
 use super::{spawn, write_all};
-use crate::lock;
 
 /// The usual size of a pipe.
 const PIPE_SIZE: usize = 64 << 10;
@@ -140,7 +140,7 @@ impl RunStdin {
     /// count: a new attempt could not continue its session.
     pub(crate) fn awaits_input(&self) -> bool {
         self.state.as_ref().is_none_or(|state| {
-            let state = lock(state);
+            let state = state.lock();
             let is_empty = state
                 .file
                 .as_ref()
@@ -153,12 +153,12 @@ impl RunStdin {
     pub(crate) fn is_used(&self) -> bool {
         self.state
             .as_ref()
-            .is_none_or(|state| lock(state).is_used())
+            .is_none_or(|state| state.lock().is_used())
     }
 
     /// Returns the reason why the run has to fail, regardless of what its program does.
     pub(crate) fn failure(&self) -> Option<String> {
-        let mut state = lock(self.state.as_ref()?);
+        let mut state = self.state.as_ref()?.lock();
         state.failure.clone().filter(|_| state.is_used())
     }
 }
@@ -173,7 +173,7 @@ impl Drop for RunStdin {
 
 impl InputWriter {
     fn state(&self) -> MutexGuard<'_, InputState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     /// Writes the client's input. Returns why the input is incomplete, unless the program has

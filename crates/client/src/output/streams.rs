@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use node::Bell;
 use node::channel::{self, Receiver, Sender, TryRecvError};
+use parking_lot::Mutex;
 use stream::{Pump, StreamSettings};
 use wire::stream::{OUTPUT_SILENCE_MAX, RelayAddress, StreamPurpose};
 use wire::{
@@ -179,11 +180,7 @@ impl Streams {
     /// Ends all streams, and notifies their workers. Otherwise the workers would notice that this
     /// process has exited only after their timeout.
     pub fn close(&self) {
-        let thread = self
-            .thread
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let thread = self.thread.lock().take();
         if let Some(StreamThread {
             orders,
             bell,
@@ -197,7 +194,7 @@ impl Streams {
     }
 
     fn order(&self, order: OpenOrder) -> Result<(), ClientError> {
-        let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut thread = self.thread.lock();
         let thread = match &mut *thread {
             Some(thread) => thread,
             unstarted => unstarted.insert(StreamThread::start(self)?),

@@ -11,7 +11,6 @@ use wire::{FileId, Hash};
 use super::cached::Cached;
 use super::error::StoreError;
 use super::layout::StoreLayout;
-use super::lock::lock;
 use super::upload::CommittedFile;
 use super::{Expected, Store};
 
@@ -27,7 +26,7 @@ impl Store {
         hash: Option<Hash>,
         length: u64,
     ) -> Result<Arc<Cached>, StoreError> {
-        let mut all = lock(&self.cached);
+        let mut all = self.cached.lock();
         if let Some(known) = all.get(&file) {
             match (known.hash(), hash) {
                 _ if known.may_be(hash, length) => return Ok(known.clone()),
@@ -44,7 +43,7 @@ impl Store {
         }
 
         let expected = hash.map_or(Expected::Id(file), Expected::Hash);
-        let is_named = lock(&self.files).contains_key(&file);
+        let is_named = self.files.lock().contains_key(&file);
         let new = Arc::new(Cached::open(
             file,
             length,
@@ -59,10 +58,10 @@ impl Store {
     /// Moves a complete file of a cache to its final name. It is not synced, because a cache
     /// verifies its files after a restart.
     pub fn seal(&self, cached: &Cached) -> Result<CommittedFile, StoreError> {
-        let _publishing = lock(&self.publishing);
+        let _publishing = self.publishing.lock();
         let committed = cached.seal()?;
         if !committed.already_there {
-            lock(&self.files).insert(committed.file, committed.length);
+            self.files.lock().insert(committed.file, committed.length);
         }
         Ok(committed)
     }
@@ -103,13 +102,13 @@ impl Store {
 
     /// Returns the file, if it is borrowed and completely verified.
     pub fn borrowed(&self, file: FileId) -> Option<Arc<Cached>> {
-        let known = lock(&self.cached).get(&file).cloned();
+        let known = self.cached.lock().get(&file).cloned();
         known.filter(|cached| cached.is_borrowed() && cached.is_sealed())
     }
 
     /// Lists the borrowed files, whether or not they are verified.
     pub fn borrowed_files(&self) -> Vec<FileId> {
-        let known: Vec<Arc<Cached>> = lock(&self.cached).values().cloned().collect();
+        let known: Vec<Arc<Cached>> = self.cached.lock().values().cloned().collect();
         let borrowed = known.iter().filter(|cached| cached.is_borrowed());
         borrowed.map(|cached| cached.file).collect()
     }
@@ -118,7 +117,7 @@ impl Store {
     /// Also deletes the leftovers of a crash in `partial/`, so call it before the cache is used.
     pub fn usage(&self) -> Result<Vec<(FileId, u64)>, StoreError> {
         let partial = self.layout.scan_partial()?;
-        let whole: Vec<FileId> = lock(&self.files).keys().copied().collect();
+        let whole: Vec<FileId> = self.files.lock().keys().copied().collect();
         let mut found = Vec::with_capacity(partial.len() + whole.len());
         let paths = whole.into_iter().map(|file| (file, self.layout.of(file).1));
         for (file, path) in paths.chain(
@@ -155,13 +154,13 @@ impl Store {
 
     /// Deletes a complete or partial file and returns the size that it had on disk.
     pub fn evict(&self, file: FileId) -> Result<u64, StoreError> {
-        let _publishing = lock(&self.publishing);
-        let known = lock(&self.cached).remove(&file);
+        let _publishing = self.publishing.lock();
+        let known = self.cached.lock().remove(&file);
         if let Some(known) = known {
             known.mark_evicted();
         }
         self.forget(file);
-        lock(&self.cache_shared.open).retain(|(id, _)| *id != file);
+        self.cache_shared.open.lock().retain(|(id, _)| *id != file);
         let mut freed = 0;
         for path in [self.layout.of(file).1, self.layout.part_of(file)] {
             for path in [path.with_extension("out"), path] {

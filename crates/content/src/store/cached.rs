@@ -14,9 +14,10 @@ use std::io;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use node::exhaustion::is_exhausted;
+use parking_lot::{Mutex, RwLock};
 use rustix::fs::FallocateFlags;
 use wire::limit::BLOCK_SIZE;
 use wire::{FileId, Hash};
@@ -26,7 +27,6 @@ use super::disk::{Disk, extents};
 use super::error::StoreError;
 use super::fingerprint::{Fingerprint, Observation};
 use super::layout::StoreLayout;
-use super::lock::lock;
 use super::upload::CommittedFile;
 use crate::{Expected, Outline, OutlineError, blocks, hash_bytes, outline_file};
 
@@ -208,11 +208,11 @@ impl Cached {
         // Do not wait for the lock of an incomplete file: a write may hold it for a long time, and
         // such a file is not sealed anyway.
         let state = if self.holds(0, u64::MAX) {
-            Ok(lock(&self.state))
+            Some(self.state.lock())
         } else {
             self.state.try_lock()
         };
-        if let Ok(mut state) = state
+        if let Some(mut state) = state
             && self.detect_changes(&mut state).is_ok()
         {
             return self.observation(&state);
@@ -235,7 +235,7 @@ impl Cached {
     /// Borrows the file from another store on this machine and marks all blocks as unverified,
     /// unless this cache already has part of it. Returns whether the file is borrowed.
     pub fn borrow(&self) -> Result<bool, StoreError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         self.detect_changes(&mut state)?;
         if state.location != Location::Partial || state.fingerprint.is_some() {
             return Ok(state.location == Location::Borrowed);
@@ -256,7 +256,7 @@ impl Cached {
     }
 
     pub(super) fn is_borrowed(&self) -> bool {
-        lock(&self.state).location == Location::Borrowed
+        self.state.lock().location == Location::Borrowed
     }
 
     /// Returns whether another process has changed or replaced the file's content since
@@ -267,7 +267,7 @@ impl Cached {
             Some(sealed) => self
                 .fingerprint_now(observation)
                 .is_some_and(|now| now.has_content_of(sealed)),
-            None => self.detect_changes(&mut lock(&self.state)).is_ok(),
+            None => self.detect_changes(&mut self.state.lock()).is_ok(),
         };
         // Load the counter last, so that it includes any change that was repaired before the check
         // above.
@@ -303,7 +303,7 @@ impl Cached {
     pub fn take_outline(&self, bytes: &[u8]) -> Result<(), OutlineError> {
         let is_new = self.outline.get().is_none();
         self.set_outline(bytes)?;
-        let location = lock(&self.state).location;
+        let location = self.state.lock().location;
         if is_new && !bytes.is_empty() && location != Location::Borrowed {
             let CacheShared { disk, layout, .. } = &*self.shared;
             let temporary = layout.staging().join(format!("{}.out", self.file));
@@ -325,7 +325,7 @@ impl Cached {
     /// one is absent now.
     pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         let file = self.file()?;
-        let _reading = self.reading.read().unwrap_or_else(PoisonError::into_inner);
+        let _reading = self.reading.read();
         // Since the caller's check, a borrowed file may have been replaced by an empty one, whose
         // holes read as zeros.
         let end = offset.saturating_add(bytes.len() as u64).min(self.length);
@@ -339,10 +339,10 @@ impl Cached {
 
     /// Returns the open file, for reading only.
     pub fn file(&self) -> io::Result<Arc<File>> {
-        if let Some(file) = lock(&self.open).upgrade() {
+        if let Some(file) = self.open.lock().upgrade() {
             return Ok(file);
         }
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let is_written = matches!(state.location, Location::Partial | Location::Repairing);
         let file = OpenOptions::new()
             .read(true)
@@ -369,7 +369,7 @@ impl Cached {
             )));
         }
 
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         self.detect_changes(&mut state)?;
         if self.state(block) != BlockState::Held {
             let file = self.writable(&mut state)?;
@@ -400,7 +400,7 @@ impl Cached {
     /// block.
     pub fn drop_block(&self, block: u64) -> Result<bool, StoreError> {
         // Readers take this lock after releasing the state lock.
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         self.detect_changes(&mut state)?;
         if state.location != Location::Partial
             || self.state(block) != BlockState::Held
@@ -409,7 +409,7 @@ impl Cached {
             return Ok(false);
         }
         let file = self.writable(&mut state)?;
-        let _reading = self.reading.write().unwrap_or_else(PoisonError::into_inner);
+        let _reading = self.reading.write();
         self.blocks.set(block, BlockState::Absent);
         let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         let punched = rustix::fs::fallocate(&*file, hole, block * BLOCK, BLOCK);
@@ -430,7 +430,7 @@ impl Cached {
     /// Prevents further writes, which would create the file again. Waits for a write that is under
     /// way.
     pub(super) fn mark_evicted(&self) {
-        let _state = lock(&self.state);
+        let _state = self.state.lock();
         self.is_evicted.store(true, Ordering::Release);
     }
 
@@ -442,7 +442,7 @@ impl Cached {
             .get()
             .ok_or(StoreError::OutlineUnknown(self.file))?;
         let resets = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             self.detect_changes(&mut state)?;
             if self.state(block) != BlockState::Unverified {
                 return Ok(self.state(block) == BlockState::Held);
@@ -461,7 +461,7 @@ impl Cached {
             Err(_) => false,
         };
 
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         self.detect_changes(&mut state)?;
         if state.resets != resets || self.state(block) != BlockState::Unverified {
             return Ok(self.state(block) == BlockState::Held);
@@ -488,7 +488,7 @@ impl Cached {
     /// links.
     pub fn check(&self) -> Result<bool, StoreError> {
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             self.detect_changes(&mut state)?;
             if self.is_sealed_in(&state) {
                 return Ok(true);
@@ -515,7 +515,7 @@ impl Cached {
         place: impl FnOnce(&Path) -> io::Result<()>,
     ) -> io::Result<Option<Observation>> {
         // Locked during the whole call, because a concurrent hard link would look like a change.
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         self.detect_changes(&mut state)?;
         let Some(before) = state.fingerprint.filter(|_| self.is_sealed_in(&state)) else {
             return Ok(None);
@@ -532,7 +532,7 @@ impl Cached {
 
     /// Moves the complete file to `files/`.
     pub(super) fn seal(&self) -> Result<CommittedFile, StoreError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         self.detect_changes(&mut state)?;
         let (true, Some(hash)) = (self.is_whole(), self.hash()) else {
             let held = self.blocks.held();
@@ -614,12 +614,12 @@ impl Cached {
         if (0..self.blocks.count()).any(|block| self.state(block) == BlockState::Absent) {
             return Ok(false);
         }
-        let path = self.path(lock(&self.state).location);
+        let path = self.path(self.state.lock().location);
         let outline = outline_file(File::open(path)?)?;
         if outline.length() == self.length && self.take_outline(&outline.encode()).is_ok() {
             return Ok(true);
         }
-        let _state = lock(&self.state);
+        let _state = self.state.lock();
         self.blocks.set_all(BlockState::Absent);
         Ok(false)
     }
@@ -687,7 +687,7 @@ impl Cached {
             self.close();
         }
         let CacheShared { disk, layout, .. } = &*self.shared;
-        let open = lock(&self.open).upgrade();
+        let open = self.open.lock().upgrade();
         let file = match open {
             Some(file) => file,
             None => {
@@ -703,8 +703,8 @@ impl Cached {
 
     fn keep_open(&self, file: File) -> Arc<File> {
         let file = Arc::new(file);
-        *lock(&self.open) = Arc::downgrade(&file);
-        let mut open = lock(&self.shared.open);
+        *self.open.lock() = Arc::downgrade(&file);
+        let mut open = self.shared.open.lock();
         if open.len() == OPEN_FILES_MAX {
             open.pop_front();
         }
@@ -713,8 +713,11 @@ impl Cached {
     }
 
     fn close(&self) {
-        *lock(&self.open) = Weak::new();
-        lock(&self.shared.open).retain(|(file, _)| *file != self.file);
+        *self.open.lock() = Weak::new();
+        self.shared
+            .open
+            .lock()
+            .retain(|(file, _)| *file != self.file);
     }
 
     fn seal_file(&self, state: &mut CachedState, path: &Path) -> io::Result<()> {

@@ -465,9 +465,9 @@ fn survives(remote: &Remote, fault: Fault) -> bool {
     let dir = tempfile::tempdir().expect("a directory");
     let hit = {
         let store = open(dir.path());
-        *store.disk.faults.lock().expect("no panic") = Faults::plan(fault);
+        *store.disk.faults.lock() = Faults::plan(fault);
         let brought = remote.complete(&store);
-        let hit = store.disk.faults.lock().expect("no panic").hit;
+        let hit = store.disk.faults.lock().hit;
         if let Ok(cached) = brought {
             assert!(remote.is_read_right(&cached));
         } else if !store.disk.is_bad() {
@@ -593,7 +593,7 @@ fn a_cache_works_on_a_filesystem_without_hard_links() {
     let store = open(dir.path());
     let (from, to) = (store.layout.part(1), store.layout.trash().join("moved"));
     fs::write(&from, "text").expect("written");
-    *store.disk.faults.lock().expect("no panic") = Faults::plan(Fault::Refuse {
+    *store.disk.faults.lock() = Faults::plan(Fault::Refuse {
         step: 0,
         errno: libc::EPERM,
     });

@@ -10,7 +10,6 @@ use wire::{FileId, Hash};
 
 use super::disk::Disk;
 use super::error::StoreError;
-use super::lock::lock;
 use super::upload::{Commit, CommittedFile, StoreUpload};
 use super::{Expected, Store};
 use crate::Outline;
@@ -62,7 +61,7 @@ impl Store {
                     already_there: false,
                     ..
                 }) => {
-                    lock(&self.uploads).remove(&commit.upload);
+                    self.uploads.lock().remove(&commit.upload);
                 }
                 // Another thread may be committing the same upload.
                 Err(StoreError::UploadUnknown(_)) => {}
@@ -96,7 +95,9 @@ impl Store {
             return Ok(found);
         }
 
-        let shared = lock(&self.uploads)
+        let shared = self
+            .uploads
+            .lock()
             .get(&upload)
             .cloned()
             .ok_or_else(|| match expected {
@@ -107,7 +108,7 @@ impl Store {
                     StoreError::UploadUnknown(upload)
                 }
             })?;
-        let mut state = lock(&shared);
+        let mut state = shared.lock();
         if state.is_ending {
             return Err(StoreError::UploadUnknown(upload));
         }
@@ -166,7 +167,7 @@ impl Store {
             .collect();
         let is_durable = self.sync_contents(&contents).is_ok();
 
-        let _publishing = lock(&self.publishing);
+        let _publishing = self.publishing.lock();
         let mut placed = BTreeMap::new();
         let mut changed = BTreeSet::new();
         let mut answers = Vec::with_capacity(ready.len());
@@ -191,7 +192,7 @@ impl Store {
             .flatten()
             .filter(|committed| !committed.already_there)
         {
-            lock(&self.files).insert(committed.file, committed.length);
+            self.files.lock().insert(committed.file, committed.length);
             // The file may have replaced a damaged one.
             self.drop_from_memory(committed.file);
         }

@@ -87,7 +87,7 @@ fn survives(content: &[u8], piece: usize, fault: Fault) -> bool {
     let (hit, result, bad) = {
         let store = open(dir.path());
         put(&store, 1, before, 64).expect("no fault yet");
-        *store.disk.faults.lock().expect("no panic") = Faults::plan(fault);
+        *store.disk.faults.lock() = Faults::plan(fault);
         let result = put(&store, 2, content, piece);
         if store.disk.is_bad() {
             assert!(
@@ -102,7 +102,7 @@ fn survives(content: &[u8], piece: usize, fault: Fault) -> bool {
                 "a bad store returns no files"
             );
         }
-        let hit = store.disk.faults.lock().expect("no panic").hit;
+        let hit = store.disk.faults.lock().hit;
         (hit, result, store.disk.is_bad())
     };
 
@@ -153,7 +153,7 @@ fn survive_together(contents: &[Vec<u8>], fault: Fault) -> bool {
     let dir = tempfile::tempdir().expect("a directory");
     let (hit, answers, bad) = {
         let store = open(dir.path());
-        *store.disk.faults.lock().expect("no panic") = Faults::plan(fault);
+        *store.disk.faults.lock() = Faults::plan(fault);
         let answers = put_each(&store, 1, contents);
         for content in contents {
             let file = FileId::of(hash_bytes(content));
@@ -167,7 +167,7 @@ fn survive_together(contents: &[Vec<u8>], fault: Fault) -> bool {
                 "only durable files are visible"
             );
         }
-        let hit = store.disk.faults.lock().expect("no panic").hit;
+        let hit = store.disk.faults.lock().hit;
         (hit, answers, store.disk.is_bad())
     };
 
@@ -298,7 +298,7 @@ fn a_full_disk_is_reported_and_the_reserved_space_is_released() {
         step: 1,
         errno: libc::ENOSPC,
     };
-    *store.disk.faults.lock().expect("no panic") = Faults::plan(fault);
+    *store.disk.faults.lock() = Faults::plan(fault);
     assert!(matches!(
         store.begin(1, Some(10)),
         Err(StoreError::DiskFull)

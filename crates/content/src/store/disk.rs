@@ -55,7 +55,7 @@ pub(super) struct Disk {
     /// Number of calls to `move_by_link` so far, used to make temporary names unique.
     moves: AtomicU64,
     #[cfg(test)]
-    pub(super) faults: std::sync::Mutex<faults::Faults>,
+    pub(super) faults: parking_lot::Mutex<faults::Faults>,
 }
 
 impl Disk {
@@ -80,10 +80,7 @@ impl Disk {
     )]
     fn step(&self, step: Step) -> io::Result<()> {
         #[cfg(test)]
-        self.faults
-            .lock()
-            .expect("no test panics while it holds the faults")
-            .check(step)?;
+        self.faults.lock().check(step)?;
         let _ = step;
         Ok(())
     }

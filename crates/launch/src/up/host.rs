@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Mutex;
 use std::thread;
 
 use client::report::Failure;
 use node::ssh::{Prompts, SshSession, last_line};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use wire::record::NodeRecord;
 use wire::{ClientKey, Role};
@@ -408,11 +408,11 @@ pub fn ask_each<T: DeserializeOwned + Send>(
     let results = Mutex::new(BTreeMap::new());
     each(hosts, |host| {
         let result = host.ask(user_of(host), step.clone())?;
-        let mut results = results.lock().expect("no thread panics");
+        let mut results = results.lock();
         results.insert(host.name().to_owned(), result);
         Ok(())
     });
-    results.into_inner().expect("no thread panics")
+    results.into_inner()
 }
 
 /// Finds the agent's response in its output.

@@ -12,7 +12,6 @@ use zerocopy::IntoBytes;
 use super::fuse::{Attr, AttrOut, EntryOut, SetattrIn, StatfsOut, valid};
 use super::routes::Route;
 use super::{Mount, Place};
-use crate::lock;
 use crate::message::{Attributes, Change, NOW, Reply, Request, Time};
 
 /// How long the kernel may take a name for a directory. Any request about it still asks the server,
@@ -47,7 +46,7 @@ impl Mount {
         let mut place = self.place(&path);
         let is_live = place.route == Route::Live;
 
-        let mut found = if is_live && lock(&self.routes).take_assumed(&path) {
+        let mut found = if is_live && self.routes.lock().take_assumed(&path) {
             Ok(Attributes {
                 mode: FileType::Directory.as_raw_mode() | 0o755,
                 links: 1,
@@ -57,7 +56,7 @@ impl Mount {
             self.timed(is_live, || place.stat())
         };
         if found.is_ok_and(|it| it.is_private) {
-            lock(&self.routes).make_private(&path);
+            self.routes.lock().make_private(&path);
             place = self.place(&path);
             found = place.stat();
         }

@@ -12,7 +12,6 @@ use super::fuse::{Dirent, OpenOut, TransferIn};
 use super::routes::{BYTECODE, Route};
 use super::{Mount, Place};
 use crate::connection::Backend;
-use crate::lock;
 use crate::message::{Bytes, DirectoryEntry, Reply, Request};
 
 impl Mount {
@@ -159,12 +158,12 @@ impl Mount {
         node: u64,
         read: &TransferIn,
     ) -> Result<Vec<u8>, Errno> {
-        if read.offset == 0 || !lock(&self.listings).contains_key(&read.handle) {
+        if read.offset == 0 || !self.listings.lock().contains_key(&read.handle) {
             let entries = self.list(unique, &self.path(node)?)?;
-            lock(&self.listings).insert(read.handle, entries);
+            self.listings.lock().insert(read.handle, entries);
         }
 
-        let listings = lock(&self.listings);
+        let listings = self.listings.lock();
         let entries = listings.get(&read.handle).ok_or(Errno::BADF)?;
         let mut reply = Vec::new();
         for (entry, next_offset) in entries.iter().zip(1..).skip(read.offset as usize) {
@@ -194,7 +193,7 @@ impl Mount {
         let listed = self.call(unique, &**place.backend, Request::List(place.path))?;
         let mut entries = listed.into_entries()?;
 
-        let routes = lock(&self.routes);
+        let routes = self.routes.lock();
         entries.retain(|entry| routes.of(&path.join(entry.name.as_path())) == place.route);
         let names = routes.names_in(path);
         let mut others = BTreeSet::from_iter(names.map(|name| path.join(name)));

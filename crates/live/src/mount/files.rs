@@ -17,7 +17,6 @@ use super::Mount;
 use super::fuse::{CreateIn, FOPEN_DIRECT_IO, FOPEN_KEEP_CACHE, OpenOut, TransferIn, WRITE_CACHE};
 use super::handle::{Handle, LocalCopy};
 use super::routes::Route;
-use crate::lock;
 use crate::message::{Attributes, Bytes, Open, Reply, Request};
 use crate::server::files::read_at;
 use crate::server::paths;
@@ -31,7 +30,7 @@ struct NewFile {
 
 impl Mount {
     pub(super) fn file(&self, handle: u64) -> Result<Arc<Handle>, Errno> {
-        lock(&self.files).get(&handle).cloned().ok_or(Errno::BADF)
+        self.files.lock().get(&handle).cloned().ok_or(Errno::BADF)
     }
 
     pub(super) fn open(&self, unique: u64, node: u64, flags: i32) -> Result<Vec<u8>, Errno> {
@@ -132,7 +131,7 @@ impl Mount {
         }
 
         let number = self.next_handle();
-        lock(&self.files).insert(number, handle);
+        self.files.lock().insert(number, handle);
         Ok(OpenOut {
             handle: number,
             flags: FOPEN_KEEP_CACHE | if file.is_direct { FOPEN_DIRECT_IO } else { 0 },
@@ -141,7 +140,7 @@ impl Mount {
     }
 
     pub(super) fn release(&self, handle: u64) {
-        let handle = lock(&self.files).remove(&handle);
+        let handle = self.files.lock().remove(&handle);
         if handle.is_some_and(|it| it.is_live && it.is_claimed.load(Ordering::SeqCst)) {
             self.has_unconfirmed_close.store(true, Ordering::SeqCst);
         }

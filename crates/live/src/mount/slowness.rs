@@ -4,7 +4,6 @@ use node::Clock;
 use wire::{Duration, Instant};
 
 use super::Mount;
-use crate::lock;
 use crate::message::Request;
 
 /// The waits are added up over periods of this length.
@@ -38,7 +37,7 @@ impl Mount {
         let clock = Clock::new();
         let start = clock.now();
         let outcome = request();
-        if is_live && lock(&self.slowness).add_wait(start, clock.now()) {
+        if is_live && self.slowness.lock().add_wait(start, clock.now()) {
             self.server.send(Request::ReportSlow);
         }
         outcome

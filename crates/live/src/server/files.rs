@@ -16,7 +16,6 @@ use super::names::{PERMISSIONS, undo_umask};
 use super::paths::{self, checked, descriptor_path, errno_of, open_parent, outdated};
 use super::policy::{Access, Origin};
 use super::{FileId, Session, id_of};
-use crate::lock;
 use crate::message::{Bytes, Change, DATA_SIZE_MAX, NOW, Open, Opened, Reply, Target, Time};
 
 /// Maximum number of files that one session has open.
@@ -35,13 +34,13 @@ pub(super) struct OpenFile {
 
 impl Session {
     pub(super) fn file(&self, handle: u64) -> Result<Arc<OpenFile>, Errno> {
-        lock(&self.files).get(&handle).cloned().ok_or(Errno::BADF)
+        self.files.lock().get(&handle).cloned().ok_or(Errno::BADF)
     }
 
     pub(super) fn open(&self, open: &Open) -> Result<Opened, Errno> {
         let path = checked(&open.path)?;
         let policy = &self.policy;
-        if lock(&self.files).len() >= FILES_MAX {
+        if self.files.lock().len() >= FILES_MAX {
             return Err(Errno::MFILE);
         }
 
@@ -106,7 +105,7 @@ impl Session {
         };
 
         if file.is_writable {
-            let mut writers = lock(&self.server.writers);
+            let mut writers = self.server.writers.lock();
             writers.entry(file.id).or_default().push(self.number);
             drop(writers);
             opened.is_locked_locally = self.is_locked_locally(&file);
@@ -119,17 +118,17 @@ impl Session {
 
         // Of two writers that open the file at once, at least one sees the other.
         opened.attributes = self.attributes(metadata);
-        lock(&self.files).insert(opened.handle, Arc::new(file));
+        self.files.lock().insert(opened.handle, Arc::new(file));
         opened
     }
 
     pub(super) fn close_file(&self, handle: u64) {
-        let Some(file) = lock(&self.files).remove(&handle) else {
+        let Some(file) = self.files.lock().remove(&handle) else {
             return;
         };
-        lock(&self.locks).release(file.id, handle);
+        self.locks.lock().release(file.id, handle);
 
-        let mut writers = lock(&self.server.writers);
+        let mut writers = self.server.writers.lock();
         if let Some(sessions) = writers.get_mut(&file.id).filter(|_| file.is_writable) {
             let own = sessions.iter().position(|it| *it == self.number);
             sessions.swap_remove(own.expect("it was added with the handle"));

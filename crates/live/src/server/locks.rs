@@ -13,7 +13,6 @@ use rustix::io::Errno;
 use super::files::{FILES_MAX, OpenFile};
 use super::paths::{descriptor_path, errno_of};
 use super::{FileId, Session};
-use crate::lock;
 use crate::message::{Lock, LockKind, Reply};
 
 /// The owners of a session's record locks, by file.
@@ -83,7 +82,7 @@ impl Session {
             return Err(Errno::BADF);
         }
 
-        let mut locks = lock(&self.locks);
+        let mut locks = self.locks.lock();
         if locks.file_of(open.id, owner).is_none() {
             if request.kind == LockKind::Unlock {
                 return Ok(());
@@ -101,7 +100,7 @@ impl Session {
 
     pub(super) fn test_lock(&self, request: &Lock) -> Result<Reply, Errno> {
         let open = self.file(request.handle)?;
-        let locks = lock(&self.locks);
+        let locks = self.locks.lock();
         let own = request.owner.and_then(|it| locks.file_of(open.id, it));
         let found = fcntl(own.unwrap_or(&open.file), libc::F_OFD_GETLK, request)?;
 
@@ -128,7 +127,7 @@ impl Session {
         let found = found.filter(|it| i32::from(it.l_type) != libc::F_UNLCK);
 
         // The lock of an open file description has no process id.
-        found.is_some_and(|it| it.l_pid != -1 || !lock(&self.locks).files.contains_key(&open.id))
+        found.is_some_and(|it| it.l_pid != -1 || !self.locks.lock().files.contains_key(&open.id))
     }
 }
 

@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
-use std::sync::PoisonError;
 
 use rustix::fs::{
     AtFlags, Dir, FileType, Mode, OFlags, RenameFlags, accessat, fstatvfs, linkat, mkdirat,
@@ -116,7 +115,7 @@ impl Session {
 
     pub(super) fn link(&self, from: &Path, to: &Path) -> Result<Reply, Errno> {
         let server = &self.server;
-        let _names = server.names.write().unwrap_or_else(PoisonError::into_inner);
+        let _names = server.names.write();
         self.policy.check_move(from, to)?;
 
         let (source, old) = open_parent(&server.root, from)?;
@@ -127,7 +126,7 @@ impl Session {
 
     pub(super) fn rename(&self, from: &Path, to: &Path, may_replace: bool) -> Result<(), Errno> {
         let server = &self.server;
-        let _names = server.names.write().unwrap_or_else(PoisonError::into_inner);
+        let _names = server.names.write();
         self.policy.check_move(from, to)?;
 
         let (source, old) = open_parent(&server.root, from)?;

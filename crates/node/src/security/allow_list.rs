@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 use std::{fs, io};
 
+use parking_lot::{Mutex, MutexGuard};
 use wire::record::AdmittedKey;
 use wire::{ClientKey, Instant, NodeId, Role};
 
@@ -161,9 +161,7 @@ impl AllowList {
     }
 
     fn lock(&self) -> MutexGuard<'_, AllowListState> {
-        self.state
-            .lock()
-            .expect("no thread panics while it holds the list")
+        self.state.lock()
     }
 
     /// Returns `None` if the process is out of file descriptors or memory, which must not revoke

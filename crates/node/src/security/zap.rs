@@ -7,8 +7,9 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use wire::ClientKey;
 
 use crate::security::allow_list::AllowList;
@@ -34,9 +35,7 @@ impl Domains {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<AllowList>>> {
-        self.0
-            .lock()
-            .expect("no thread panics while it holds the domains")
+        self.0.lock()
     }
 }
 

@@ -6,9 +6,10 @@
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 
+use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::security::zap::{self, Domains};
@@ -30,9 +31,7 @@ pub(crate) struct SharedContext {
 impl SharedContext {
     /// Returns the context of the process, and creates it if there is none.
     pub(crate) fn open() -> Result<Arc<SharedContext>, EndpointError> {
-        let mut current = CURRENT
-            .lock()
-            .expect("no thread panics while it opens the context");
+        let mut current = CURRENT.lock();
         if let Some(context) = current.upgrade() {
             return Ok(context);
         }

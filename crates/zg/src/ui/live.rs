@@ -9,13 +9,14 @@
 //! `--checkpoint`, the output continues at the first line that differs, wherever it goes.
 
 use std::io::{self, IsTerminal, Write};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use client::{
     Connection, FollowedOutput, Follower, LiveEvent, OutputCursor, ReadError, ReadOutcome, Streams,
 };
+use parking_lot::Mutex;
 use terminal::output::eprint;
 use terminal::status_line::ProgramOutput;
 use wire::record::ChunkRecord;
@@ -103,10 +104,10 @@ impl LiveOutput {
 
     /// Fails if the output could not be written.
     pub fn check(&self) -> Result<(), ReadError> {
-        let error = match self.state.try_lock() {
-            Ok(mut state) => state.error.take(),
-            Err(TryLockError::WouldBlock | TryLockError::Poisoned(_)) => None,
-        };
+        let error = self
+            .state
+            .try_lock()
+            .and_then(|mut state| state.error.take());
         error.map_or(Ok(()), Err)
     }
 
@@ -117,7 +118,7 @@ impl LiveOutput {
         connection: &mut Connection,
         chunk: &ChunkRecord,
     ) -> Result<bool, ReadError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_finished = true;
         state.error.take().map_or(Ok(()), Err)?;
         state.print_stored(connection, chunk)
@@ -125,11 +126,11 @@ impl LiveOutput {
 }
 
 fn follow(mut follower: Follower, state: &Mutex<LiveState>) {
-    while !lock(state).is_finished {
+    while !state.lock().is_finished {
         // The caller notices an outage of the cluster itself.
         let event = follower.wait().unwrap_or(LiveEvent::Idle);
 
-        let mut state = lock(state);
+        let mut state = state.lock();
         if state.is_finished || matches!(event, LiveEvent::Over) {
             return;
         }
@@ -243,8 +244,4 @@ impl Write for Target {
     fn flush(&mut self) -> io::Result<()> {
         self.label.writer(&mut self.to).flush()
     }
-}
-
-fn lock(state: &Mutex<LiveState>) -> MutexGuard<'_, LiveState> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,10 +1,10 @@
 //! The size and the settings of the terminal.
 
 use std::io::{self, IsTerminal};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use wire::stream::TerminalSize;
 
@@ -45,18 +45,18 @@ pub fn terminal_type() -> Vec<u8> {
 
 impl TerminalMode {
     pub fn lock() -> MutexGuard<'static, Self> {
-        MODE.lock().unwrap_or_else(PoisonError::into_inner)
+        MODE.lock()
     }
 
     pub fn try_lock() -> Option<MutexGuard<'static, Self>> {
-        MODE.try_lock().ok()
+        MODE.try_lock()
     }
 
     /// Leaves raw mode. Does not wait for the reply to a prompt, because the terminal is not raw
     /// during a prompt anyway.
     pub fn restore() {
         for _ in 0..RESTORE_TRIES {
-            if let Ok(mut mode) = MODE.try_lock() {
+            if let Some(mut mode) = MODE.try_lock() {
                 return mode.set_raw(false);
             }
             thread::sleep(Duration::from_millis(1));

@@ -2,13 +2,12 @@
 //! them soon, and they need not be read back from the cache file.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use node::Frame;
+use parking_lot::Mutex;
 use wire::FileId;
 use wire::limit::BLOCK_SIZE;
-
-use crate::lock;
 
 /// Number of blocks kept: enough for one reader's readahead, plus some that it has not read yet.
 const BLOCKS_MAX: usize = 20;
@@ -36,7 +35,7 @@ pub(super) struct Recent(Mutex<VecDeque<Arc<Block>>>);
 
 impl Recent {
     pub(super) fn add(&self, block: Arc<Block>) {
-        let mut blocks = lock(&self.0);
+        let mut blocks = self.0.lock();
         let oldest = if blocks.len() == BLOCKS_MAX {
             blocks.pop_front()
         } else {
@@ -51,7 +50,8 @@ impl Recent {
     /// Returns the block that contains this byte of the file.
     pub(super) fn find(&self, file: FileId, offset: u64) -> Option<Arc<Block>> {
         let start = offset - offset % BLOCK_SIZE as u64;
-        lock(&self.0)
+        self.0
+            .lock()
             .iter()
             .rfind(|block| block.file == file && block.offset == start)
             .cloned()
@@ -59,7 +59,7 @@ impl Recent {
 
     /// Removes a block.
     pub(super) fn remove(&self, block: &Arc<Block>) {
-        let mut blocks = lock(&self.0);
+        let mut blocks = self.0.lock();
         let at = blocks.iter().position(|known| Arc::ptr_eq(known, block));
         let gone = at.and_then(|at| blocks.remove(at));
         drop(blocks);

@@ -5,7 +5,6 @@ use wire::FileId;
 use wire::workspace::LayerReads;
 
 use super::FileServer;
-use crate::lock;
 use crate::mount::input::InputTree;
 use crate::mount::input::neighbours::{WINDOW_MAX, blocks_of};
 use crate::mount::kernel::Kernel;
@@ -25,12 +24,12 @@ impl<K: Kernel> FileServer<K> {
 
         if input.is_environment() {
             let owner = self.inodes().attr(inode).map_or(0, |attr| attr.user);
-            let mut reads = lock(&self.reads);
+            let mut reads = self.reads.lock();
             let read = reads.entry((owner, input.file())).or_default();
             read.extend(blocks_of(entry, offset, length));
         }
 
-        let mut neighbours = lock(&input.neighbours);
+        let mut neighbours = input.neighbours.lock();
         if neighbours.note_read(tree, entry, (offset, length), is_miss) {
             let window = WINDOW_MAX.min(self.cache.space_ahead() / GUESS_DIVISOR);
             let guessed = neighbours.guess(tree, position, window).into_iter();
@@ -40,7 +39,7 @@ impl<K: Kernel> FileServer<K> {
     }
 
     pub(in crate::mount) fn reads(&self, owner: u32, layer: FileId) -> LayerReads {
-        let reads = lock(&self.reads);
+        let reads = self.reads.lock();
         reads.get(&(owner, layer)).cloned().unwrap_or_default()
     }
 

@@ -5,7 +5,7 @@
 //! messages and leader changes need no special handling.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -15,7 +15,6 @@ use sandbox::{Ancestry, origin_of};
 
 use super::{FileServer, Missed};
 use crate::core::Disturbance;
-use crate::lock;
 use crate::mount::fetcher::InputError;
 use crate::mount::inodes::MissingEntry;
 use crate::mount::kernel::Kernel;
@@ -53,7 +52,7 @@ impl<K: Kernel> FileServer<K> {
             return;
         };
 
-        let mut waiting = lock(&workspace.waiting);
+        let mut waiting = workspace.waiting.lock();
         waiting.new.push(waiting_use);
         workspace.has_new.notify_one();
         if std::mem::replace(&mut waiting.has_thread, true) {
@@ -78,11 +77,10 @@ impl<K: Kernel> FileServer<K> {
         let mut uses: Vec<WaitingUse> = Vec::new();
         let mut pause = Duration::ZERO;
         loop {
-            let waiting = lock(&workspace.waiting);
-            let (mut waiting, _) = workspace
+            let mut waiting = workspace.waiting.lock();
+            workspace
                 .has_new
-                .wait_timeout_while(waiting, pause, |waiting| waiting.new.is_empty())
-                .unwrap_or_else(PoisonError::into_inner);
+                .wait_while_for(&mut waiting, |waiting| waiting.new.is_empty(), pause);
             uses.append(&mut waiting.new);
             uses.retain(|waiting_use| !waiting_use.then.is_taken());
             if uses.is_empty() {

@@ -9,7 +9,6 @@ use content::{FetchError, NeededData, Wanted};
 use wire::{ChunkRange, FileId};
 
 use super::{FileServer, OPEN_TIMEOUT};
-use crate::lock;
 use crate::mount::fetcher::FetchedBytes;
 use crate::mount::inodes::Lookup;
 use crate::mount::input::{Content, InputTree};
@@ -91,7 +90,7 @@ impl<K: Kernel> FileServer<K> {
     /// Lists the page of results that contains the chunk directory `inode`.
     fn list(&self, inode: u64, reader: u32) -> Result<(), i32> {
         // Other programs may be waiting for the same page.
-        let _one_at_a_time = lock(&self.listing);
+        let _one_at_a_time = self.listing.lock();
         let Some((listing, page)) = self.inodes().unlisted(inode) else {
             return Ok(());
         };

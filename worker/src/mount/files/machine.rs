@@ -11,7 +11,6 @@ use rustix::io::Errno;
 use wire::path::as_path;
 
 use super::{FileServer, ReadRequest};
-use crate::lock;
 use crate::mount::kernel::{Kernel, Validity};
 use crate::mount::machine::{MachineListing, MachineNode};
 use crate::mount::trace::is_listing;
@@ -28,7 +27,7 @@ impl<K: Kernel> FileServer<K> {
         work: impl FnOnce(&Self, &MachineNode) -> Result<T, Errno> + Send + 'static,
         answer: fn(&Self, R, T),
     ) {
-        let Some(node) = lock(&self.machine).node(inode) else {
+        let Some(node) = self.machine.lock().node(inode) else {
             return fail(reply, libc::ENOENT);
         };
 
@@ -46,7 +45,7 @@ impl<K: Kernel> FileServer<K> {
 
         if let Err(error) = started {
             tracing::error!(%error, "cannot read a directory of the worker");
-            lock(&self.machine).failed(inode, &node.path);
+            self.machine.lock().failed(inode, &node.path);
             if let Some(reply) = kept.take() {
                 interrupt(reply);
             }
@@ -62,12 +61,15 @@ impl<K: Kernel> FileServer<K> {
     ) {
         let name = as_path(name).to_owned();
         let look = move |server: &Self, directory: &MachineNode| {
-            let is_listed = lock(&server.machine).listing(parent).is_some();
+            let is_listed = server.machine.lock().listing(parent).is_some();
             let is_used = !(is_listed && is_listing(reader));
 
             let path = directory.path.join(name);
             let found = directory.view.entry(&path);
-            let attr = lock(&server.machine).looked_up(parent, path, found, is_used)?;
+            let attr = server
+                .machine
+                .lock()
+                .looked_up(parent, path, found, is_used)?;
             Ok((
                 attr,
                 if is_used {
@@ -89,14 +91,14 @@ impl<K: Kernel> FileServer<K> {
     where
         F: FnOnce(Result<&MachineListing, i32>) + Send + 'static,
     {
-        let known = lock(&self.machine).listing(inode);
+        let known = self.machine.lock().listing(inode);
         if let Some(listing) = known {
             return then(Ok(&listing));
         }
 
         let list = move |server: &Self, directory: &MachineNode| {
             let found = directory.view.listing(&directory.path);
-            lock(&server.machine).listed(inode, &directory.path, found)
+            server.machine.lock().listed(inode, &directory.path, found)
         };
         let fail = |then: F, error| then(Err(error));
         let answer = |_: &Self, then: F, listing: Arc<MachineListing>| then(Ok(&listing));
@@ -111,7 +113,7 @@ impl<K: Kernel> FileServer<K> {
         let ReadRequest { inode, reader, .. } = request;
         let read = move |server: &Self, node: &MachineNode| {
             let bytes = server.read_machine_file(node, request);
-            bytes.inspect_err(|_| lock(&server.machine).failed(inode, &node.path))
+            bytes.inspect_err(|_| server.machine.lock().failed(inode, &node.path))
         };
 
         let answer = |_: &Self, reply, bytes: Vec<u8>| K::read(reply, &bytes);
@@ -127,13 +129,13 @@ impl<K: Kernel> FileServer<K> {
         let rest = node.entry.length.saturating_sub(request.offset);
         let mut bytes = vec![0; rest.min(request.size.into()) as usize];
 
-        let known = lock(&self.machine).open_file(request.inode);
+        let known = self.machine.lock().open_file(request.inode);
         let file = match known {
             Some(file) => file,
             None => Arc::new(node.view.open_file(&node.path, &node.entry)?),
         };
         if (bytes.len() as u64) < node.entry.length {
-            lock(&self.machine).keep_open(request.inode, &file);
+            self.machine.lock().keep_open(request.inode, &file);
         }
 
         let read = file.read_exact_at(&mut bytes, request.offset);

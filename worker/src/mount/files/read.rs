@@ -7,7 +7,6 @@ use std::sync::Arc;
 use content::{Cached, FetchError, NeededData, Observation};
 
 use super::{Counts, FileServer, Pin, wanted};
-use crate::lock;
 use crate::mount::fetcher::{Block, CachePin, FetchedBytes, InputError};
 use crate::mount::input::Content;
 use crate::mount::kernel::Kernel;
@@ -59,7 +58,7 @@ impl<K: Kernel> FileServer<K> {
         request: ReadRequest,
         reply: K::ReadReply,
     ) {
-        let open_file = lock(&self.open).files.get(&number).cloned();
+        let open_file = self.open.lock().files.get(&number).cloned();
         let Some(open_file) = open_file else {
             return K::fail_read(reply, libc::EBADF);
         };

@@ -4,13 +4,13 @@
 //! ahead, and a sparse result would be rebuilt for each read.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use node::Clock;
+use parking_lot::Mutex;
 use wire::{Duration, FileId, Instant};
 
 use super::Pin;
-use crate::lock;
 use crate::mount::fetcher::{CachePin, FileCache};
 
 /// The pinned files, each with the time of its last read.
@@ -21,18 +21,20 @@ impl ReadPins {
     /// Pins a file that is being read.
     pub(super) fn renew(&self, cache: &Arc<dyn FileCache>, file: FileId) {
         let now = Clock::new().now();
-        let mut pins = lock(&self.0);
+        let mut pins = self.0.lock();
         let new = || (CachePin::new(cache.clone(), file), now);
         pins.entry(file).or_insert_with(new).1 = now;
     }
 
     pub(super) fn release(&self, file: FileId) {
-        lock(&self.0).remove(&file);
+        self.0.lock().remove(&file);
     }
 
     /// Unpins the files whose last read was at least this long ago.
     pub(super) fn release_unread_for(&self, time: Duration) {
         let now = Clock::new().now();
-        lock(&self.0).retain(|_, (_, read_at)| now < *read_at + time);
+        self.0
+            .lock()
+            .retain(|_, (_, read_at)| now < *read_at + time);
     }
 }

@@ -4,7 +4,6 @@ use content::reads::Access;
 use sandbox::MACHINE;
 
 use super::FileServer;
-use crate::lock;
 use crate::mount::inodes::{JOBS, Lookup};
 use crate::mount::input::Attr;
 use crate::mount::kernel::{Kernel, Validity};
@@ -14,7 +13,7 @@ impl<K: Kernel> FileServer<K> {
     /// Translates an inode number from the kernel, which may be an alias, to the real inode.
     pub(in crate::mount) fn inode_of(&self, number: u64) -> u64 {
         if is_alias(number) {
-            lock(&self.traces).inode_of(number)
+            self.traces.lock().inode_of(number)
         } else {
             number
         }
@@ -24,8 +23,8 @@ impl<K: Kernel> FileServer<K> {
     /// `is_traced` is false for files, and for other inputs, which are in the key as a whole.
     fn with_alias(&self, parent: u64, name: &[u8], attr: Attr, is_traced: bool) -> Attr {
         let inode = match parent {
-            JOBS => lock(&self.traces).root_alias(attr.inode),
-            _ if is_traced => lock(&self.traces).child_alias(parent, name, attr.inode),
+            JOBS => self.traces.lock().root_alias(attr.inode),
+            _ if is_traced => self.traces.lock().child_alias(parent, name, attr.inode),
             _ => attr.inode,
         };
         Attr { inode, ..attr }
@@ -41,8 +40,8 @@ impl<K: Kernel> FileServer<K> {
         reply: K::LookupReply,
     ) {
         if is_alias(parent) && name == MACHINE.as_bytes() {
-            let run = lock(&self.traces).run_of_slot(parent);
-            if let Some(root) = run.and_then(|run| lock(&self.machine).root(run, parent)) {
+            let run = self.traces.lock().run_of_slot(parent);
+            if let Some(root) = run.and_then(|run| self.machine.lock().root(run, parent)) {
                 return K::found(reply, Some(&root), Validity::Forever);
             }
         }
@@ -51,14 +50,14 @@ impl<K: Kernel> FileServer<K> {
         if is_alias(parent) {
             let directory = self.inode_of(parent);
             let is_hollow = self.inodes().is_hollow(directory);
-            let is_listed = lock(&self.traces).is_listed(parent);
+            let is_listed = self.traces.lock().is_listed(parent);
 
             if is_hollow {
                 attr = self.trace_hollow(parent, name);
             } else if is_listed && is_listing(reader) {
                 validity = Validity::Once;
             } else {
-                lock(&self.traces).note(parent, Some(name), Access::Entry);
+                self.traces.lock().note(parent, Some(name), Access::Entry);
             }
         }
 
@@ -83,11 +82,11 @@ impl<K: Kernel> FileServer<K> {
             | Lookup::ById(_)
             | Lookup::Unknown
             | Lookup::Unlisted => {
-                lock(&self.traces).note(parent, None, Access::Tree);
+                self.traces.lock().note(parent, None, Access::Tree);
                 return None;
             }
         };
-        lock(&self.traces).note(parent, Some(name), Access::Entry);
+        self.traces.lock().note(parent, Some(name), Access::Entry);
         hollow
     }
 
@@ -108,7 +107,7 @@ impl<K: Kernel> FileServer<K> {
             } else {
                 Access::Listing
             };
-            lock(&self.traces).note(number, None, access);
+            self.traces.lock().note(number, None, access);
             validity = Validity::Once;
         }
 

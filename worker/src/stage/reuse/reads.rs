@@ -6,16 +6,16 @@
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use content::reads::{Access, BYTECODE_DIRECTORY, RECORD_SIZE_MAX, Read, ReadRecord};
 use content::workspace::{Found, LayerEntry, NodeContent, Workspace, WorkspaceNode};
+use parking_lot::Mutex;
 use wire::path::as_path;
 use wire::{EntryKind, Hash};
 
 use super::keys::KeyHasher;
 use super::{CacheMiss, CachedJob, CachedRun};
-use crate::lock;
 use crate::mount::{MachineReads, MachineView, UsedPaths};
 use crate::plan::workspace::TreeBytes;
 use crate::stage::source::workspace::StagedWorkspace;
@@ -236,7 +236,7 @@ impl<'a> RunReads<'a> {
 
     fn found_in_directory(&self, access: Access, path: &Path) -> Option<Hash> {
         let name = (access, path.as_os_str().as_bytes().to_vec());
-        if let Some(known) = lock(&self.cached.memory.directories).get(&name) {
+        if let Some(known) = self.cached.memory.directories.lock().get(&name) {
             return Some(*known);
         }
 
@@ -248,7 +248,7 @@ impl<'a> RunReads<'a> {
         }
 
         let found = key.finish();
-        lock(&self.cached.memory.directories).insert(name, found);
+        self.cached.memory.directories.lock().insert(name, found);
         Some(found)
     }
 

@@ -9,12 +9,13 @@ use std::fs;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use content::reads::{Access, Read};
 use content::workspace::Found;
 use job::{is_in_tmp, is_of_system};
+use parking_lot::Mutex;
 use wire::path::as_path;
 use wire::{DependencyKind, EntryKind, Hash};
 
@@ -23,7 +24,6 @@ use super::keys::KeyHasher;
 use super::reads::unknown_reads;
 use super::visible::{VisibleFiles, names_in};
 use crate::host::environment::default_search_path;
-use crate::lock;
 use crate::plan::chunk::Chunk;
 use crate::plan::places::in_place_directory_of;
 use crate::stage::source::workspace::StagedWorkspace;
@@ -133,25 +133,27 @@ impl Stamps {
     }
 
     fn listing(&self, real: &Path, modified: Option<SystemTime>) -> Names {
-        if let Some((listed_at, names)) = lock(&self.listings).get(real)
+        if let Some((listed_at, names)) = self.listings.lock().get(real)
             && *listed_at == modified
         {
             return names.clone();
         }
 
         let names = Names::new(names_in(real));
-        lock(&self.listings).insert(real.to_owned(), (modified, names.clone()));
+        self.listings
+            .lock()
+            .insert(real.to_owned(), (modified, names.clone()));
         names
     }
 
     fn stamp(&self, path: &Path, visible: &VisibleFiles) -> Option<Hash> {
-        if let Some(known) = lock(&self.directories).get(path) {
+        if let Some(known) = self.directories.lock().get(path) {
             return *known;
         }
 
         let stamp = stamp_of(path, visible);
         if is_directory(path, visible) {
-            lock(&self.directories).insert(path.to_owned(), stamp);
+            self.directories.lock().insert(path.to_owned(), stamp);
         }
         stamp
     }

@@ -9,11 +9,12 @@ use std::fs::{self, File, FileTimes, Permissions};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use content::tree::{Tree, TreeFile};
 use content::{DirectoryEntry, DirectoryHandle, SEALED_AT, write_tree};
 use node::remove::remove_tree;
+use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use wire::job::RESERVED_PATH;
 use wire::path::as_path;
@@ -24,7 +25,6 @@ use super::fetch_ahead::FetchAhead;
 use crate::core::JobDetails;
 use crate::host::directory::{Directory, WORK_PLACE, WORKSPACE_PLACE};
 use crate::host::user::give;
-use crate::lock;
 use crate::mount::fetcher::{CachePin, InputError};
 use crate::mount::listing::Listing;
 use crate::plan::command::program_name;
@@ -220,7 +220,7 @@ impl WrittenInputs {
     ) -> io::Result<()> {
         // A process forked meanwhile would inherit the open file, and a file that is open for
         // writing cannot be executed.
-        let _gate = (mode & 0o111 != 0).then(|| lock(&self.gate));
+        let _gate = (mode & 0o111 != 0).then(|| self.gate.lock());
         let mut file = to.create_file(0o600)?;
         write(&mut file)?;
         finish_file(&file, mode, modified)

@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 
 use image::{Image, ImageError, UnpackLimits};
 use node::disk::free_bytes;
 use node::remove::remove_tree;
+use parking_lot::Mutex;
 use wire::{FileId, JobId};
 
 use crate::core::JobDetails;
 use crate::host::container_runtime::{ContainerRuntime, NoRuntime};
 use crate::host::file_error::FileError;
-use crate::lock;
 use crate::mount::fetcher::InputError;
 use crate::plan::error::UnusableImage;
 use crate::plan::staged::UnpackedImage;
@@ -100,12 +100,12 @@ impl Images {
         open: impl FnOnce() -> Result<File, InputError>,
     ) -> Result<(), InputError> {
         let unpacked = {
-            let mut entries = lock(&self.entries);
+            let mut entries = self.entries.lock();
             let entry = entries.entry(file).or_default();
             entry.jobs.insert(job);
             entry.unpacked.clone()
         };
-        let mut unpacked = lock(&unpacked);
+        let mut unpacked = unpacked.lock();
         if unpacked.is_some() {
             return Ok(());
         }
@@ -132,14 +132,14 @@ impl Images {
 
     /// Returns the image of a staged job.
     pub(crate) fn at(&self, file: FileId) -> Option<Arc<UnpackedImage>> {
-        let unpacked = lock(&self.entries).get(&file)?.unpacked.clone();
-        lock(&unpacked).clone()
+        let unpacked = self.entries.lock().get(&file)?.unpacked.clone();
+        unpacked.lock().clone()
     }
 
     /// Releases the job's images. `discard` deletes the directory of an image that no other job
     /// needs.
     pub(crate) fn release(&self, job: JobId, mut discard: impl FnMut(&Path)) {
-        lock(&self.entries).retain(|file, entry| {
+        self.entries.lock().retain(|file, entry| {
             entry.jobs.remove(&job);
             // An image that is still being unpacked stays: the job is released again afterwards.
             let is_needed = !entry.jobs.is_empty() || Arc::strong_count(&entry.unpacked) > 1;

@@ -6,7 +6,7 @@ mod put_list;
 mod selection;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration as StdDuration;
 
@@ -15,6 +15,7 @@ use job::{
     ChunkValues, PlaceholderValues, ResultLayout, RowIdentities, TableRow, TemplateNames,
     WriteOrder, check_distinct_paths, piece_of,
 };
+use parking_lot::Mutex;
 use wire::job::{RESERVED_PATH, ResultChunks, ResultInput, ResultTable};
 use wire::path::{as_path, check_path};
 use wire::record::{ChunkRecord, JobRecord};
@@ -22,7 +23,6 @@ use wire::result::Bundle;
 use wire::{ArraySpec, ChunkState, EntryKind, JobId, bytes_text, limit};
 
 use crate::core::JobDetails;
-use crate::lock;
 use crate::mount::fetcher::InputError;
 use crate::mount::listing::{Listing, OutputScope, PAGE_CHUNKS, Placed, ended_ns, outputs_of_each};
 use crate::plan::chunk::Chunk;
@@ -273,7 +273,7 @@ impl JobResults {
         values: &ChunkValues<'_>,
         known: &KnownChunks,
     ) -> Result<Arc<SelectedChunks>, InputError> {
-        if let Some((_, selected)) = lock(&known.0).iter().find(|(input, _)| input == wanted) {
+        if let Some((_, selected)) = known.0.lock().iter().find(|(input, _)| input == wanted) {
             return Ok(selected.clone());
         }
 
@@ -292,7 +292,7 @@ impl JobResults {
 
         let is_same_for_all = numbers.is_none() || wanted.chunks.numbers().is_some();
         if is_same_for_all && other.state.is_terminal() {
-            lock(&known.0).push((wanted.clone(), selected.clone()));
+            known.0.lock().push((wanted.clone(), selected.clone()));
         }
         Ok(selected)
     }

@@ -2,13 +2,12 @@
 //! programs have started.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use wire::query::GetJobSecrets;
 use wire::secret::{AssignmentProof, SecretValues, SecretsAnswer};
 use wire::{Duration, Hash, Instant, JobId};
 
-use crate::lock;
 use crate::mount::fetcher::InputError;
 use crate::plan::chunk::Chunk;
 use crate::stage::masters::MasterQueries;
@@ -41,7 +40,9 @@ impl Secrets {
     }
 
     pub(crate) fn drop_old(&self, now: Instant) {
-        lock(&self.recent).retain(|_, (_, since)| now.since(*since.get_or_insert(now)) < KEPT_MAX);
+        self.recent
+            .lock()
+            .retain(|_, (_, since)| now.since(*since.get_or_insert(now)) < KEPT_MAX);
     }
 
     pub(crate) fn of_run(
@@ -54,7 +55,7 @@ impl Secrets {
         if job::secret::needed_secrets(&spec.command).next().is_none() {
             return Ok(JobSecrets::default());
         }
-        if let Some((secrets, _)) = lock(&self.recent).get(&job) {
+        if let Some((secrets, _)) = self.recent.lock().get(&job) {
             return Ok(secrets.clone());
         }
 
@@ -66,7 +67,7 @@ impl Secrets {
             SecretsAnswer::Values { values, digest } => {
                 let digest = (!spec.command.secrets.is_empty()).then_some(digest);
                 let secrets = JobSecrets { values, digest };
-                lock(&self.recent).insert(job, (secrets.clone(), None));
+                self.recent.lock().insert(job, (secrets.clone(), None));
                 Ok(secrets)
             }
             SecretsAnswer::NotHeld => {

@@ -9,11 +9,12 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use job::store::{STORES_VARIABLE, secret_name, store_line};
 use job::{ObjectList, RemoteObject, RowUrl, is_for_transfers};
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use wire::job::{OBJECTS_PATH, STDIN_PATH};
 use wire::path::check_path;
@@ -25,7 +26,6 @@ use crate::host::directory::place_of;
 use crate::host::environment::WorkerVariables;
 use crate::host::subprocess;
 use crate::host::user::UserRules;
-use crate::lock;
 use crate::mount::fetcher::InputError;
 use crate::plan::chunk::Chunk;
 use crate::stage::input_file::{InputFile, stored_input};
@@ -169,13 +169,13 @@ impl Urls {
     ) -> Result<Fetched, InputError> {
         let name = (run.job.account, object.url.clone(), object.version.clone());
         let place = {
-            let mut all = lock(&self.fetched);
+            let mut all = self.fetched.lock();
             if all.len() >= FETCHED_MAX {
                 all.clear();
             }
             all.entry(name).or_default().clone()
         };
-        let mut known = lock(&place);
+        let mut known = place.lock();
 
         let cache = &self.files.cache;
         let is_refresh = run
@@ -258,7 +258,7 @@ impl Download {
         command.stdin(Stdio::null());
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
 
-        let gate = lock(gate);
+        let gate = gate.lock();
         let mut child = command.spawn().map_err(InputError::temporary)?;
         drop(gate);
 

@@ -13,8 +13,9 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
 use rustix::event::{EventfdFlags, epoll, eventfd};
 use rustix::fs::{Mode, OFlags};
@@ -118,7 +119,8 @@ impl Streams {
                     return eprintln!("zg-worker slot: cannot wait for output: {errno}");
                 }
                 // The lock is released after each round, so that `end` can take the streams back.
-                while lock(&watched)
+                while watched
+                    .lock()
                     .as_mut()
                     .is_some_and(|streams| streams.store_more(&mut buffer, &alarm))
                 {
@@ -213,7 +215,7 @@ impl Streams {
 
     /// Stores what a frozen run has written to `stream`, and returns the length of its spool file.
     pub(crate) fn flush(&mut self, stream: OutputStream) -> io::Result<u64> {
-        let mut watched = lock(&self.watched);
+        let mut watched = self.watched.lock();
         let Some(streams) = self.current.as_mut().or(watched.as_mut()) else {
             return Err(io::Error::other("the run has ended"));
         };
@@ -244,7 +246,7 @@ impl Streams {
         };
         // Take the lock first: bytes that are already in a pipe wake the thread only once, and it
         // must then find the streams.
-        let mut watched = lock(&self.watched);
+        let mut watched = self.watched.lock();
         for pipe in &streams.pipes {
             let flags = epoll::EventFlags::IN | epoll::EventFlags::ET;
             epoll::add(
@@ -277,7 +279,7 @@ impl Streams {
     /// Stores the rest of the current run's output and closes its pipes. All processes of the run
     /// must have ended.
     pub(crate) fn end(&mut self) -> Option<Overflow> {
-        let mut streams = self.current.take().or_else(|| lock(&self.watched).take())?;
+        let mut streams = self.current.take().or_else(|| self.watched.lock().take())?;
         // A terminal holds a little more than one round of its short reads.
         if streams.store(&mut self.buffer) {
             streams.store(&mut self.buffer);
@@ -374,11 +376,6 @@ impl Pipe {
         }
         Ok(self.file.as_ref().expect("just opened"))
     }
-}
-
-/// Locks a mutex, even if a thread has panicked while it held the lock.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

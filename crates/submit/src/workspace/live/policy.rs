@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use client::report::Failure;
 use client::{Connection, JobDraft};
 use content::workspace::{NodeContent, Workspace};
 use live::{Access, Origin, Policy, errno_of};
 use node::Clock;
+use parking_lot::Mutex;
 use rustix::fs::FileType;
 use rustix::io::Errno;
 use wire::path::as_path;
@@ -122,7 +122,7 @@ impl LivePolicy {
         decide: impl FnOnce(&mut CurrentRules) -> Result<T, Errno>,
     ) -> Result<T, Errno> {
         let now = Clock::new().now();
-        let mut current = lock(&self.rules);
+        let mut current = self.rules.lock();
         current.take_if(|(_, read_at)| now.since(*read_at) > RULES_TIME);
 
         if current.is_none() {
@@ -305,7 +305,7 @@ impl LivePolicy {
             Notice::Wait(WaitCause::Failure(_)) | Notice::Slow => {}
         }
 
-        let mut reported = lock(&self.reported);
+        let mut reported = self.reported.lock();
         if reported.len() < NOTICES_MAX && reported.insert(kind.clone()) {
             (self.on_notice)(notice);
         }
@@ -444,10 +444,6 @@ fn has_credentials(path: &Path, metadata: &Metadata) -> bool {
     let is_settings = metadata.is_file() && git::is_configuration(path);
     let has_none = |text: Vec<u8>| git::without_credentials(&text) == text;
     is_settings && (metadata.len() > SETTINGS_SIZE_MAX || !fs::read(path).is_ok_and(has_none))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

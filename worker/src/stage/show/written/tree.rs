@@ -6,12 +6,11 @@
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
-use std::sync::Mutex;
 
 use content::tree::{Entry, PACK_SIZE_MAX, TreeFile};
 use content::{DirectoryEntry, WriteTree, finish_entry, write_entry};
+use parking_lot::Mutex;
 
-use crate::lock;
 use crate::mount::fetcher::InputError;
 
 /// Reads the files of a tree from the cache.
@@ -48,7 +47,7 @@ impl<O: FnMut(&TreeFile) -> Result<File, InputError>> WriteTree for CacheReader<
         path: &Path,
     ) -> Result<(), InputError> {
         let mut from = (self.open)(file)?;
-        let _gate = entry.is_executable().then(|| lock(self.gate));
+        let _gate = entry.is_executable().then(|| self.gate.lock());
         let offset = entry.place().map_or(0, |(_, offset)| offset);
         let written = to.create_file(0o600).and_then(|mut to| {
             from.seek(SeekFrom::Start(offset))?;
@@ -61,7 +60,7 @@ impl<O: FnMut(&TreeFile) -> Result<File, InputError>> WriteTree for CacheReader<
     fn write_piece(&mut self, bytes: &[u8], entry: &Entry, to: &DirectoryEntry) -> io::Result<()> {
         // A process forked meanwhile would inherit the open file, and a file that is open for
         // writing cannot be executed.
-        let _gate = entry.is_executable().then(|| lock(self.gate));
+        let _gate = entry.is_executable().then(|| self.gate.lock());
         write_entry(bytes, entry, to)
     }
 

@@ -81,7 +81,7 @@ impl Laptop {
             &workspace,
             record,
             Box::new(move || Ok(rules.clone())),
-            Box::new(move |notice| lock(&noted).push(notice)),
+            Box::new(move |notice| noted.lock().push(notice)),
         );
         let root = fs::File::open("/").expect("it exists");
         Self {
@@ -177,10 +177,10 @@ fn the_project_and_an_allowed_directory_can_be_written() {
     }
     laptop.symlink("p/latest", "new").expect("it stays inside");
     laptop.rename("p/new", "p/d/new").expect("it is allowed");
-    assert!(lock(&laptop.notices).is_empty());
+    assert!(laptop.notices.lock().is_empty());
 
     assert_eq!(laptop.write("diary/new"), Err(Errno::ACCESS));
-    let notices = lock(&laptop.notices);
+    let notices = laptop.notices.lock();
     assert!(matches!(notices[..], [Notice::NotWritable { .. }]));
 }
 
