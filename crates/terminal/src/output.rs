@@ -11,6 +11,7 @@ use client::report::{Failure, Notes};
 use client::{OnProgress, OnWaiting};
 use node::Clock;
 use serde_json::{Value, json};
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 use wire::{Duration, WallTime};
 
 use crate::status_line;
@@ -208,7 +209,7 @@ impl Output {
                 cells.push(match headers[column.position] {
                     "STATE" => self.state(&cell, width),
                     header if header.starts_with('>') => format!("{cell:>width$}"),
-                    _ => format!("{cell:<width$}"),
+                    _ => padded(&cell, width),
                 });
             }
             text += cells.join("  ").trim_end();
@@ -224,12 +225,23 @@ impl Output {
     }
 }
 
-/// Cuts a text to `width` characters. If it was longer, it ends in an ellipsis.
+/// Cuts a text to `width` columns of a terminal. If it was wider, it ends in an ellipsis.
 pub fn shortened(text: &str, width: usize) -> String {
-    if text.chars().count() <= width {
+    if text.width() <= width {
         return text.to_owned();
     }
-    text.chars().take(width - 1).chain(['…']).collect()
+
+    let mut used = 0;
+    let kept = text.chars().take_while(|character| {
+        used += character.width().unwrap_or(1);
+        used < width
+    });
+    kept.chain(['…']).collect()
+}
+
+/// Appends spaces to a text until it takes `width` columns of a terminal.
+fn padded(text: &str, width: usize) -> String {
+    text.to_owned() + &" ".repeat(width.saturating_sub(text.width()))
 }
 
 impl Notes for Output {
@@ -439,5 +451,12 @@ mod tests {
             progress_text(9, Some(5), 1, Duration::ZERO, true).contains("100 %"),
             "more bytes than expected"
         );
+    }
+
+    #[test]
+    fn a_wide_character_takes_two_columns() {
+        assert_eq!(padded("日本", 5), "日本 ");
+        assert_eq!(shortened("日本語", 4), "日…");
+        assert_eq!(shortened("e\u{301}b", 2), "e\u{301}b");
     }
 }

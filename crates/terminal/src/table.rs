@@ -4,6 +4,8 @@
 //! columns are dropped from the right. Numbers are never cut, because they would then be wrong.
 //! Neither is the first column, by which other commands select a row.
 
+use unicode_width::UnicodeWidthStr;
+
 /// Expendable columns are dropped before a text is cut to fewer characters than this.
 const TEXT_WIDTH_MIN: usize = 24;
 /// Spaces between two columns.
@@ -35,8 +37,8 @@ impl Layout {
     pub fn full(headers: &[&str], rows: &[Vec<String>]) -> Self {
         let mut columns = Vec::new();
         for (position, header) in headers.iter().enumerate() {
-            let title_width = title(header).chars().count();
-            let cells = rows.iter().map(|row| row[position].chars().count());
+            let title_width = title(header).width();
+            let cells = rows.iter().map(|row| row[position].width());
             let width = cells.fold(title_width, usize::max);
 
             let width_min = if position == 0 || header.starts_with('>') {
