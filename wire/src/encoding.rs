@@ -4,6 +4,7 @@ mod bits;
 pub mod compress;
 mod dense;
 mod error;
+pub mod frame;
 mod numbered;
 mod tagged;
 mod text;

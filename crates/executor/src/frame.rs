@@ -81,29 +81,14 @@ pub(crate) struct Demand {
 impl Frame {
     /// Reads a frame. Returns `None` at the end of the stream, even in the middle of a frame.
     pub(crate) fn read(from: &mut impl Read) -> Option<Self> {
-        let mut header = [0; 5];
-        from.read_exact(&mut header).ok()?;
-
-        let [length @ .., kind] = header;
-        let mut body = vec![0; u32::from_le_bytes(length) as usize];
-        from.read_exact(&mut body).ok()?;
+        let ([kind], body) = wire::frame::read(from, usize::MAX).ok()?;
         Some(Self { kind, body })
     }
 }
 
 /// True if these bytes begin with a whole frame.
-pub(crate) fn is_complete(mut bytes: &[u8]) -> bool {
-    take(&mut bytes).is_some_and(|length| bytes.len() > u32::from_le_bytes(length) as usize)
-}
-
-/// Appends a frame whose body consists of these parts.
-pub(crate) fn append(to: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
-    let length: usize = parts.iter().map(|part| part.len()).sum();
-    to.extend((length as u32).to_le_bytes());
-    to.push(kind);
-    for part in parts {
-        to.extend_from_slice(part);
-    }
+pub(crate) fn is_complete(bytes: &[u8]) -> bool {
+    matches!(wire::frame::split::<1>(bytes, usize::MAX), Ok(Some(_)))
 }
 
 /// Takes a little-endian field from the front of `bytes`.

@@ -75,7 +75,7 @@ fn write_stream(
 
 fn send_frame(socket: &UnixStream, kind: u8, parts: &[&[u8]]) -> io::Result<()> {
     let mut bytes = Vec::new();
-    frame::append(&mut bytes, kind, parts);
+    wire::frame::append(&mut bytes, &[kind], parts);
     send_all(socket, &bytes)
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn read_stream(shared: &Shared, process: ProcessId, socket: UnixStrea
     let mut has_left = false;
 
     while !has_left && let Some(Frame { kind, body }) = Frame::read(&mut reader) {
-        frame::append(&mut batch, kind, &[&body]);
+        wire::frame::append(&mut batch, &[kind], &[&body]);
         has_left = kind == frame::BYE;
 
         let is_next_here = frame::is_complete(reader.buffer()) && !has_left;

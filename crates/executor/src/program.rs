@@ -9,7 +9,7 @@ use node::Clock;
 use parking_lot::Mutex;
 
 use crate::ProcessId;
-use crate::frame::{self, NOTE, WARNING};
+use crate::frame::{NOTE, WARNING};
 
 pub(crate) struct Program {
     socket: Mutex<UnixStream>,
@@ -26,7 +26,7 @@ impl Program {
     /// not reading, which in turn pauses the stream of the process.
     pub(crate) fn send(&self, kind: u8, process: ProcessId, body: &[u8]) {
         let mut bytes = Vec::new();
-        frame::append(&mut bytes, kind, &[&process.to_le_bytes(), body]);
+        wire::frame::append(&mut bytes, &[kind], &[&process.to_le_bytes(), body]);
         // The reading thread notices if Python has exited.
         let _ = send_all(&self.socket.lock(), &bytes);
     }

@@ -295,9 +295,9 @@ impl From<Bytes> for Target {
 }
 
 pub(crate) fn encode_frame<'a>(number: u64, message: &impl Record<'a>) -> Vec<u8> {
-    let record = message.to_record();
-    let length = record.len() as u32;
-    [&length.to_le_bytes()[..], &number.to_le_bytes(), &record].concat()
+    let mut bytes = Vec::new();
+    wire::frame::append(&mut bytes, &number.to_le_bytes(), &[&message.to_record()]);
+    bytes
 }
 
 pub(crate) fn write_frame(to: &mut impl Write, frame: &[u8]) -> io::Result<()> {
@@ -311,18 +311,7 @@ pub(crate) fn read_frame<T: for<'a> Record<'a>>(
     from: &mut impl Read,
     size_max: usize,
 ) -> io::Result<(u64, T)> {
-    let mut length = [0; 4];
-    from.read_exact(&mut length)?;
-    let length = u32::from_le_bytes(length) as usize;
-    if length > size_max {
-        return Err(io::ErrorKind::InvalidData.into());
-    }
-
-    let mut number = [0; 8];
-    from.read_exact(&mut number)?;
-    let mut record = vec![0; length];
-    from.read_exact(&mut record)?;
-
+    let (number, record) = wire::frame::read(from, size_max)?;
     let message = T::from_record_lenient(&record).map_err(io::Error::other)?;
     Ok((u64::from_le_bytes(number), message))
 }

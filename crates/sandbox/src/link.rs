@@ -30,7 +30,7 @@ use crate::protocol::pack::PackOrder;
 use crate::protocol::paths::WORKER_NAME;
 use crate::protocol::settings::SlotSettings;
 use crate::protocol::start::StartProgram;
-use crate::protocol::{RUNS_MAX, SlotCommand, SlotReport, TooLong, first_frame, frame_size};
+use crate::protocol::{RUNS_MAX, SlotCommand, SlotReport, TooLong, first_of};
 
 /// How long a slot process may take to exit after its link is closed. This is longer than the time
 /// that the slot process itself waits for killed processes.
@@ -432,15 +432,12 @@ impl SlotLink {
     /// Decodes the reports that the first `length` bytes of the read buffer complete.
     fn take(&mut self, length: usize) {
         self.incoming.extend_from_slice(&self.read_buffer[..length]);
-        let mut taken = 0;
+        let mut rest = &self.incoming[..];
         loop {
-            match first_frame(&self.incoming[taken..]).and_then(|body| {
-                body.map(|body| Ok((frame_size(body), SlotReport::decode(body)?)))
-                    .transpose()
-            }) {
+            match first_of(rest) {
                 Ok(None) => break,
-                Ok(Some((size, report))) => {
-                    taken += size;
+                Ok(Some((report, after))) => {
+                    rest = after;
                     self.reports.push_back(report);
                 }
                 // The other end is not a slot process.
@@ -450,6 +447,7 @@ impl SlotLink {
                 }
             }
         }
+        let taken = self.incoming.len() - rest.len();
         self.incoming.drain(..taken);
     }
 

@@ -53,9 +53,7 @@ use crate::protocol::files::RunFiles;
 use crate::protocol::outcome::{RunEnd, SlotContents, Usage};
 use crate::protocol::pack::{PackOrder, PackScope};
 use crate::protocol::start::{Launcher, StartProgram};
-use crate::protocol::{
-    Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, first_frame, frame_size,
-};
+use crate::protocol::{Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, first_of};
 use crate::rootfs::{Entered, Sandbox};
 use grace_period::Grace;
 use lease::SlotLease;
@@ -468,9 +466,9 @@ impl SlotProcess {
     fn execute_received(&mut self) -> io::Result<()> {
         let incoming = std::mem::take(&mut self.incoming);
         let mut rest = &incoming[..];
-        while let Some(body) = first_frame(rest).map_err(io::Error::other)? {
-            self.execute(SlotCommand::decode(body).map_err(io::Error::other)?)?;
-            rest = &rest[frame_size(body)..];
+        while let Some((command, after)) = first_of(rest)? {
+            self.execute(command)?;
+            rest = after;
         }
         // Copied, so that a huge command does not occupy memory forever.
         self.incoming = if rest.len() == incoming.len() {

@@ -1,7 +1,6 @@
 //! Commands from the worker to a slot process, reports back, and their encoding.
 //!
-//! The link is a socket pair. Each frame is a little-endian `u32` length, followed by that many
-//! bytes of a record.
+//! The link is a socket pair. Each record is a frame without a header.
 //!
 //! These modules hold plain data. They make no system calls, and import nothing else of this crate.
 
@@ -16,7 +15,9 @@ pub mod relocation;
 pub(crate) mod settings;
 pub(crate) mod start;
 
-use wire::{Record, choice_record};
+use std::io;
+
+use wire::{Record, choice_record, frame};
 
 use outcome::{EXIT_CODE_NOT_STARTABLE, RunEnd, SlotContents, Usage};
 use pack::PackOrder;
@@ -37,9 +38,6 @@ pub(crate) const MESSAGE_SIZE_MAX: usize = 512;
 /// The `errno` reported if a start failed because the Docker Engine is unavailable. The engine is
 /// likely to come back, but not immediately.
 pub const ENGINE_AWAY: i32 = libc::EHOSTDOWN;
-
-/// Size of a frame's length field.
-const LENGTH_SIZE: usize = 4;
 
 /// A command from the worker to a slot process.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
@@ -197,27 +195,15 @@ pub struct TooLong {
 #[error("malformed frame on a slot's link")]
 pub struct Malformed;
 
-/// Returns the body of the first complete frame in `buffer`, or `None` if it is incomplete. The
-/// frame occupies [`frame_size`] bytes.
-pub(crate) fn first_frame(buffer: &[u8]) -> Result<Option<&[u8]>, Malformed> {
-    let Some(length) = buffer.first_chunk::<LENGTH_SIZE>() else {
+/// Decodes the first command or report in `buffer`, and returns it with the bytes that follow it.
+/// Returns `None` if it is incomplete. Both ends of a link are the same program, so there are no
+/// unknown fields.
+pub(crate) fn first_of<T: for<'a> Record<'a>>(buffer: &[u8]) -> io::Result<Option<(T, &[u8])>> {
+    let Some(frame) = frame::split::<0>(buffer, FRAME_SIZE_MAX)? else {
         return Ok(None);
     };
-    let length = u32::from_le_bytes(*length) as usize;
-    if length > FRAME_SIZE_MAX {
-        return Err(Malformed);
-    }
-    Ok(buffer.get(LENGTH_SIZE..LENGTH_SIZE + length))
-}
-
-/// Size of the frame with this body.
-pub(crate) fn frame_size(body: &[u8]) -> usize {
-    LENGTH_SIZE + body.len()
-}
-
-fn append_frame(buffer: &mut Vec<u8>, record: &[u8]) {
-    buffer.extend_from_slice(&(record.len() as u32).to_le_bytes());
-    buffer.extend_from_slice(record);
+    let record = T::from_record_lenient(frame.body).map_err(|_| io::Error::other(Malformed))?;
+    Ok(Some((record, frame.rest)))
 }
 
 choice_record!(SlotCommand, 1 - 10);
@@ -229,14 +215,8 @@ impl SlotCommand {
         if record.len() > FRAME_SIZE_MAX {
             return Err(TooLong { size: record.len() });
         }
-        append_frame(buffer, &record);
+        frame::append(buffer, &[], &[&record]);
         Ok(())
-    }
-
-    /// Decodes the body of one frame. Both ends of a link are the same program, so there are no
-    /// unknown fields.
-    pub fn decode(body: &[u8]) -> Result<SlotCommand, Malformed> {
-        Self::from_record_lenient(body).map_err(|_| Malformed)
     }
 }
 
@@ -256,18 +236,17 @@ impl SlotReport {
     /// Appends this report's frame.
     pub fn append_to(&self, buffer: &mut Vec<u8>) {
         let Self::Failed { run, error } = self else {
-            return append_frame(buffer, &self.to_record());
+            return frame::append(buffer, &[], &[&self.to_record()]);
         };
 
         let mut error = error.clone();
         let length = error.message.floor_char_boundary(MESSAGE_SIZE_MAX);
         error.message.truncate(length);
-        append_frame(buffer, &Self::Failed { run: *run, error }.to_record());
-    }
-
-    /// Decodes the body of one frame.
-    pub fn decode(body: &[u8]) -> Result<SlotReport, Malformed> {
-        Self::from_record_lenient(body).map_err(|_| Malformed)
+        frame::append(
+            buffer,
+            &[],
+            &[&Self::Failed { run: *run, error }.to_record()],
+        );
     }
 }
 
@@ -308,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_survive_encoding_and_truncated_frames_are_incomplete() {
+    fn commands_survive_encoding() {
         let settings = SlotSettings {
             level: SandboxLevel::User,
             is_foreign: true,
@@ -351,12 +330,10 @@ mod tests {
         for command in commands {
             let mut buffer = Vec::new();
             command.append_to(&mut buffer).expect("short enough");
-            let body = first_frame(&buffer).expect("well formed").expect("whole");
-            assert_eq!(frame_size(body), buffer.len());
-            assert_eq!(SlotCommand::decode(body), Ok(command));
-            for cut in 0..body.len() {
-                assert_eq!(first_frame(&buffer[..cut]), Ok(None));
-            }
+            assert_eq!(
+                first_of(&buffer).expect("well formed"),
+                Some((command, &[][..]))
+            );
         }
     }
 
@@ -410,8 +387,10 @@ mod tests {
         for report in reports {
             let mut buffer = Vec::new();
             report.append_to(&mut buffer);
-            let body = first_frame(&buffer).expect("well formed").expect("whole");
-            assert_eq!(SlotReport::decode(body), Ok(report));
+            assert_eq!(
+                first_of(&buffer).expect("well formed"),
+                Some((report, &[][..]))
+            );
         }
     }
 
@@ -424,8 +403,7 @@ mod tests {
             message: "€".repeat(MESSAGE_SIZE_MAX),
         };
         SlotReport::Failed { run: 1, error }.append_to(&mut buffer);
-        let body = first_frame(&buffer).expect("well formed").expect("whole");
-        let Ok(SlotReport::Failed { error, .. }) = SlotReport::decode(body) else {
+        let Ok(Some((SlotReport::Failed { error, .. }, _))) = first_of(&buffer) else {
             panic!("a failure was sent")
         };
         assert_eq!(error.message, "€".repeat(MESSAGE_SIZE_MAX / "€".len()));
@@ -438,6 +416,5 @@ mod tests {
         let mut buffer = Vec::new();
         assert!(SlotCommand::Start(start).append_to(&mut buffer).is_err());
         assert!(buffer.is_empty());
-        assert_eq!(first_frame(&u32::MAX.to_le_bytes()), Err(Malformed));
     }
 }

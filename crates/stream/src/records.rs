@@ -1,6 +1,6 @@
-//! Records on the socket of a stream. Each is a little-endian `u32` length, and that many bytes.
+//! Records on the socket of a stream. Each is a frame without a header.
 
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustix::io::retry_on_intr;
 use rustix::net::SendFlags;
-use wire::Record;
+use wire::{Record, frame};
 
 /// Maximum number of bytes of input or output in one record.
 pub const PAYLOAD_SIZE_MAX: usize = 64 << 10;
@@ -34,26 +34,17 @@ impl RecordSocket {
 
     /// Blocks until the stream has accepted the record. Fails if the stream has ended.
     pub fn send<'a>(&self, record: &impl Record<'a>) -> io::Result<()> {
-        let body = record.to_record();
-        let frame = [&(body.len() as u32).to_le_bytes()[..], &body].concat();
+        let mut bytes = Vec::new();
+        frame::append(&mut bytes, &[], &[&record.to_record()]);
 
         let _sending = self.sending.lock();
-        send_all(&self.socket, &frame)
+        send_all(&self.socket, &bytes)
     }
 
     /// Blocks until a record arrives. Returns `None` at the end of the stream, if the stream ends
     /// within a record, or if this version cannot read the record.
     pub fn receive<T: for<'a> Record<'a>>(&self) -> Option<T> {
-        let mut socket = &*self.socket;
-        let mut length = [0; 4];
-        socket.read_exact(&mut length).ok()?;
-
-        let length = u32::from_le_bytes(length) as usize;
-        if length > RECORD_SIZE_MAX {
-            return None;
-        }
-        let mut body = vec![0; length];
-        socket.read_exact(&mut body).ok()?;
+        let ([], body) = frame::read(&mut &*self.socket, RECORD_SIZE_MAX).ok()?;
         T::from_record_lenient(&body).ok()
     }
 

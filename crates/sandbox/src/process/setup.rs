@@ -10,13 +10,13 @@ use rustix::stdio::{dup2_stdin, dup2_stdout, stdin};
 
 use super::signals::isolate_from_signals;
 use crate::protocol::settings::SlotSettings;
-use crate::protocol::{Malformed, SlotCommand, first_frame, frame_size};
+use crate::protocol::{Malformed, SlotCommand, first_of};
 
 /// Niceness of programs relative to the worker, so that busy slots do not delay heartbeats.
 const NICENESS: i32 = 5;
 
 /// Size of the read buffer in bytes, enough for a typical `StartProgram`.
-pub(crate) const READ_SIZE: usize = 4 * 1024;
+pub(crate) const READ_SIZE: usize = 16 * 1024;
 
 /// The kernel lacks a system call that slot processes need.
 #[derive(Debug, thiserror::Error)]
@@ -96,15 +96,10 @@ pub(crate) fn prepare() -> io::Result<UnixStream> {
 pub(crate) fn receive_settings(link: &mut UnixStream) -> io::Result<(SlotSettings, Vec<u8>)> {
     let mut incoming = Vec::new();
     loop {
-        if let Some(body) = first_frame(&incoming).map_err(io::Error::other)? {
-            let SlotCommand::Open(settings) =
-                SlotCommand::decode(body).map_err(io::Error::other)?
-            else {
-                return Err(io::Error::other(Malformed));
-            };
-            let size = frame_size(body);
-            incoming.drain(..size);
-            return Ok((settings, incoming));
+        match first_of(&incoming)? {
+            Some((SlotCommand::Open(settings), rest)) => return Ok((settings, rest.to_vec())),
+            Some(_) => return Err(io::Error::other(Malformed)),
+            None => {}
         }
 
         let mut bytes = [0; READ_SIZE];
