@@ -20,6 +20,7 @@ mod receipt;
 mod replica;
 pub mod segment;
 mod serve;
+mod stamp;
 mod store;
 pub mod tree;
 pub mod workspace;
@@ -49,6 +50,7 @@ pub use receipt::{
 };
 pub use replica::{LocalIdentity, ReplicaAddress, ReplicaClient, ReplicaClients};
 pub use serve::{Ask, AskRange, ServeRefusal, Served};
+pub use stamp::Stamp;
 pub use store::{
     BlockState, Cached, Commit, CommittedFile, Observation, SEALED_AT, Stat, Store, StoreError,
 };

@@ -51,12 +51,13 @@ mod compressed;
 mod crash_tests;
 mod disk;
 mod error;
-mod fingerprint;
 mod layout;
+mod observation;
 #[cfg(test)]
 mod tests;
 mod upload;
 
+use crate::Stamp;
 pub use block_map::BlockState;
 use cached::CacheShared;
 pub use cached::Cached;
@@ -65,9 +66,8 @@ use compressed::{CompressedBlock, CompressedBlocks};
 use disk::Disk;
 pub use disk::SEALED_AT;
 pub use error::StoreError;
-use fingerprint::Fingerprint;
-pub use fingerprint::Observation;
 use layout::StoreLayout;
+pub use observation::Observation;
 use upload::StoreUpload;
 pub use upload::{Commit, CommittedFile};
 
@@ -594,13 +594,13 @@ impl Store {
 
     fn read_whole(&self, file: FileId) -> Result<(Stat, Outline), StoreError> {
         let path = self.path(file)?;
-        let fingerprint = |open: &File| open.metadata().map(|found| Fingerprint::of(&found));
+        let stamp = |open: &File| open.metadata().map(|found| Stamp::of(&found));
         let read = exhaustion::retry(|| {
             let open = File::open(&path)?;
-            let before = fingerprint(&open)?;
+            let before = stamp(&open)?;
             let outline = outline_file(&open)?;
             Ok((
-                fingerprint(&open)?.has_content_of(&before),
+                stamp(&open)?.has_content_of(&before),
                 before.inode,
                 open,
                 outline,

@@ -16,6 +16,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use content::Stamp;
 use job::TMP_DIRECTORIES;
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat2, unlinkat};
 use rustix::io::Errno;
@@ -338,11 +339,12 @@ impl Area {
 
 /// True if the file has the content, mode and time of its input.
 pub(crate) fn is_same_file(work: &Area, inputs: &Area, name: &[u8]) -> io::Result<bool> {
-    let describe = |area: &Area| {
-        area.metadata(name)
-            .map(|it| (it.mode(), it.len(), it.mtime(), it.mtime_nsec()))
-    };
-    if describe(inputs)? != describe(work)? {
+    let input = inputs.metadata(name)?;
+    let left = work.metadata(name)?;
+    let Stamp {
+        length, modified, ..
+    } = Stamp::of(&input);
+    if left.mode() != input.mode() || !Stamp::of(&left).matches(length, modified) {
         return Ok(false);
     }
 

@@ -1,9 +1,7 @@
 //! Recognizes files that no program has changed, without reading them: the copies of inputs, and
 //! the files of the last checkpoint.
 //!
-//! A program can restore the length and the modification time of a file, but not its inode number
-//! and its `ctime`. Together they are the file's *stamp*. A stamp is unreliable in two cases, and
-//! the file then gets no stamp:
+//! A stamp is unreliable in two cases, and the file then gets none:
 //!
 //! - The file system's clock has not advanced since the copy. A write within the same tick would
 //!   leave the `ctime` unchanged.
@@ -18,28 +16,12 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use bilrost::{Message, OwnedMessage};
+use content::Stamp;
+use wire::EntryTime;
 
 /// The wait for the next tick of the file system's clock. It covers the kernel's slowest timer.
 const TICK_PAUSE: Duration = Duration::from_millis(1);
 const TICK_PAUSES_MAX: u32 = 20;
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Message)]
-pub(crate) struct Stamp {
-    #[bilrost(1)]
-    inode: u64,
-    /// The file's `ctime`, as seconds since 1970 and nanoseconds.
-    #[bilrost(2)]
-    changed: (i64, i64),
-}
-
-impl Stamp {
-    pub(crate) fn of(file: &Metadata) -> Self {
-        Self {
-            inode: file.ino(),
-            changed: (file.ctime(), file.ctime_nsec()),
-        }
-    }
-}
 
 /// The stamps of files in a slot. The keys are the `copy_path` of copies, and the
 /// names of the outputs for a checkpoint.
@@ -122,7 +104,7 @@ pub(crate) fn has_no_writer(file: &File) -> bool {
 
 /// The current time of the file system that `probe` is on. A file server's clock can differ from
 /// this machine's.
-fn clock_of(probe: &File) -> io::Result<(i64, i64)> {
+fn clock_of(probe: &File) -> io::Result<EntryTime> {
     probe.set_modified(SystemTime::UNIX_EPOCH)?;
     Ok(Stamp::of(&probe.metadata()?).changed)
 }

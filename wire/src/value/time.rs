@@ -79,11 +79,13 @@ impl WallTime {
 }
 
 /// A time as file systems store it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, bilrost::Message)]
 pub struct EntryTime {
     /// Seconds since 1970.
+    #[bilrost(1)]
     pub s: i64,
     /// Nanoseconds after `s`, less than a second.
+    #[bilrost(2)]
     pub ns: u32,
 }
 

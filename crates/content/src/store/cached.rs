@@ -25,9 +25,10 @@ use wire::{FileId, Hash};
 use super::block_map::{BlockMap, BlockState};
 use super::disk::{Disk, extents};
 use super::error::StoreError;
-use super::fingerprint::{Fingerprint, Observation};
 use super::layout::StoreLayout;
+use super::observation::Observation;
 use super::upload::CommittedFile;
+use crate::Stamp;
 use crate::{Expected, Outline, OutlineError, blocks, hash_bytes, outline_file};
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
@@ -102,8 +103,8 @@ impl CacheShared {
 struct CachedState {
     location: Location,
     /// The file's metadata after our last change of it; `None` if it does not exist.
-    fingerprint: Option<Fingerprint>,
-    /// Number of times that the file's metadata differed from `fingerprint`, including the first
+    stamp: Option<Stamp>,
+    /// Number of times that the file's metadata differed from `stamp`, including the first
     /// check.
     resets: u64,
 }
@@ -145,7 +146,7 @@ impl Cached {
             blocks: BlockMap::new(blocks(length)),
             state: Mutex::new(CachedState {
                 location,
-                fingerprint: None,
+                stamp: None,
                 resets: 0,
             }),
             modifications: AtomicU64::new(0),
@@ -227,7 +228,7 @@ impl Cached {
     fn observation(&self, state: &CachedState) -> Observation {
         Observation {
             modifications: self.modifications.load(Ordering::Acquire),
-            sealed: state.fingerprint.filter(|_| self.is_sealed_in(state)),
+            sealed: state.stamp.filter(|_| self.is_sealed_in(state)),
             is_borrowed: state.location == Location::Borrowed,
         }
     }
@@ -237,7 +238,7 @@ impl Cached {
     pub fn borrow(&self) -> Result<bool, StoreError> {
         let mut state = self.state.lock();
         self.detect_changes(&mut state)?;
-        if state.location != Location::Partial || state.fingerprint.is_some() {
+        if state.location != Location::Partial || state.stamp.is_some() {
             return Ok(state.location == Location::Borrowed);
         }
         let Some(path) = self.shared.lent(self.file, self.length) else {
@@ -265,7 +266,7 @@ impl Cached {
     pub fn was_changed_since(&self, observation: &Observation) -> bool {
         let is_unchanged = match &observation.sealed {
             Some(sealed) => self
-                .fingerprint_now(observation)
+                .stamp_now(observation)
                 .is_some_and(|now| now.has_content_of(sealed)),
             None => self.detect_changes(&mut self.state.lock()).is_ok(),
         };
@@ -278,15 +279,15 @@ impl Cached {
     /// detects a writer that reset the modification time, but is only useful if no hard links to
     /// the file are handed out.
     pub fn was_touched_since(&self, observation: &Observation) -> bool {
-        observation.sealed.is_some() && self.fingerprint_now(observation) != observation.sealed
+        observation.sealed.is_some() && self.stamp_now(observation) != observation.sealed
             || self.was_changed_since(observation)
     }
 
-    fn fingerprint_now(&self, observation: &Observation) -> Option<Fingerprint> {
+    fn stamp_now(&self, observation: &Observation) -> Option<Stamp> {
         let borrowed = self.borrowed.get().filter(|_| observation.is_borrowed);
         fs::symlink_metadata(borrowed.unwrap_or(&self.named))
             .ok()
-            .map(|found| Fingerprint::of(&found))
+            .map(|found| Stamp::of(&found))
     }
 
     /// Returns the hash of the whole file, once it is verified.
@@ -374,9 +375,9 @@ impl Cached {
         if self.state(block) != BlockState::Held {
             let file = self.writable(&mut state)?;
             let written = self.shared.disk.write(&file, bytes, block * BLOCK);
-            // Update the fingerprint even after an error, because part of the block may have been
+            // Update the stamp even after an error, because part of the block may have been
             // written.
-            state.fingerprint = Some(Fingerprint::of(&file.metadata()?));
+            state.stamp = Some(Stamp::of(&file.metadata()?));
             written?;
             self.blocks.set(block, BlockState::Held);
             self.is_filled.store(true, Ordering::Relaxed);
@@ -390,7 +391,7 @@ impl Cached {
                 // A file that is half complete will probably be read to its end. A full disk is
                 // reported by later writes.
                 let _ = self.shared.disk.preallocate(&file, self.length);
-                state.fingerprint = Some(Fingerprint::of(&file.metadata()?));
+                state.stamp = Some(Stamp::of(&file.metadata()?));
             }
         }
         Ok(())
@@ -413,7 +414,7 @@ impl Cached {
         self.blocks.set(block, BlockState::Absent);
         let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         let punched = rustix::fs::fallocate(&*file, hole, block * BLOCK, BLOCK);
-        state.fingerprint = Some(Fingerprint::of(&file.metadata()?));
+        state.stamp = Some(Stamp::of(&file.metadata()?));
         punched.map_err(io::Error::from)?;
         Ok(true)
     }
@@ -493,7 +494,7 @@ impl Cached {
             if self.is_sealed_in(&state) {
                 return Ok(true);
             }
-            if state.location == Location::Sealed && state.fingerprint.is_some() {
+            if state.location == Location::Sealed && state.stamp.is_some() {
                 self.seal_file(&mut state, &self.path(Location::Sealed))?;
             }
         }
@@ -517,14 +518,14 @@ impl Cached {
         // Locked during the whole call, because a concurrent hard link would look like a change.
         let mut state = self.state.lock();
         self.detect_changes(&mut state)?;
-        let Some(before) = state.fingerprint.filter(|_| self.is_sealed_in(&state)) else {
+        let Some(before) = state.stamp.filter(|_| self.is_sealed_in(&state)) else {
             return Ok(None);
         };
         let path = self.path(state.location);
         place(&path)?;
-        let after = Fingerprint::of(&fs::symlink_metadata(&path)?);
+        let after = Stamp::of(&fs::symlink_metadata(&path)?);
         if after.has_content_of(&before) {
-            state.fingerprint = Some(after);
+            state.stamp = Some(after);
         }
         self.detect_changes(&mut state)?;
         Ok(Some(self.observation(&state)).filter(Observation::was_sealed))
@@ -575,7 +576,7 @@ impl Cached {
 
         state.location = Location::Sealed;
         self.close();
-        state.fingerprint = Some(Fingerprint::of(&fs::symlink_metadata(&to)?));
+        state.stamp = Some(Stamp::of(&fs::symlink_metadata(&to)?));
         Ok(committed)
     }
 
@@ -624,16 +625,16 @@ impl Cached {
         Ok(false)
     }
 
-    /// Compares the file's metadata with the fingerprint taken after our last change. If they
+    /// Compares the file's metadata with the stamp taken after our last change. If they
     /// differ, marks held blocks as unverified. If the file was deleted, marks all blocks as
     /// absent.
     fn detect_changes(&self, state: &mut CachedState) -> io::Result<()> {
         let found = match fs::symlink_metadata(self.path(state.location)) {
-            Ok(metadata) => Some(Fingerprint::of(&metadata)),
+            Ok(metadata) => Some(Stamp::of(&metadata)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        if found == state.fingerprint {
+        if found == state.stamp {
             return Ok(());
         }
 
@@ -642,14 +643,11 @@ impl Cached {
         let may_have_links = matches!(state.location, Location::Sealed | Location::Borrowed);
         let has_content_of =
             |known| found.is_some_and(|found| may_have_links && found.has_content_of(&known));
-        if state
-            .fingerprint
-            .is_some_and(|known| !has_content_of(known))
-        {
+        if state.stamp.is_some_and(|known| !has_content_of(known)) {
             self.modifications.fetch_add(1, Ordering::AcqRel);
         }
 
-        if state.fingerprint.map(|known| known.inode) != found.map(|found| found.inode) {
+        if state.stamp.map(|known| known.inode) != found.map(|found| found.inode) {
             self.close();
         }
         if found.is_some() {
@@ -659,7 +657,7 @@ impl Cached {
             state.location = Location::Partial;
         }
 
-        state.fingerprint = found;
+        state.stamp = found;
         state.resets += 1;
         if state.location != Location::Partial
             && found.is_some_and(|found| found.length != self.length)
@@ -679,7 +677,7 @@ impl Cached {
             self.close();
             state.location = Location::Partial;
             self.blocks.set_all(BlockState::Absent);
-            state.fingerprint = None;
+            state.stamp = None;
         }
         if state.location == Location::Sealed {
             fs::set_permissions(self.path(Location::Sealed), Permissions::from_mode(0o600))?;
@@ -723,7 +721,7 @@ impl Cached {
     fn seal_file(&self, state: &mut CachedState, path: &Path) -> io::Result<()> {
         let file = File::open(path)?;
         self.shared.disk.seal(&file)?;
-        state.fingerprint = Some(Fingerprint::of(&file.metadata()?));
+        state.stamp = Some(Stamp::of(&file.metadata()?));
         Ok(())
     }
 

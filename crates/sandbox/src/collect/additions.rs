@@ -14,6 +14,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use content::Stamp;
 use rustix::fs::{
     AtFlags, Dir, FileType, Mode, OFlags, ResolveFlags, Stat, Timespec, Timestamps, UTIME_NOW,
     fstat, futimens, openat2, statat, unlinkat, utimensat,
@@ -21,7 +22,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 use wire::limit::MIB;
 
-use crate::linux::directory_state::{DirectoryStamp, program_attributes};
+use crate::linux::directory_state::{is_settled, program_attributes};
 use crate::protocol::outcome::SlotContents;
 use crate::protocol::paths::{MACHINE, SLOT_DIRECTORIES, WORKSPACE, slot_directory_mode};
 
@@ -64,7 +65,7 @@ pub(crate) struct CleanDirectories(BTreeMap<PathBuf, CleanDirectory>);
 
 #[derive(Debug)]
 struct CleanDirectory {
-    stamp: DirectoryStamp,
+    stamp: Stamp,
     subdirectories: Vec<OsString>,
 }
 
@@ -163,7 +164,7 @@ impl Scan<'_> {
         }
 
         if let Some(known) = self.earlier.0.remove(path)
-            && known.stamp == DirectoryStamp::of(found)
+            && known.stamp == Stamp::of_status(found)
         {
             return self.visit_unchanged(path, known);
         }
@@ -235,8 +236,8 @@ impl Scan<'_> {
 
     /// Visits the entries of a directory that stays. Returns true if one of them was added.
     fn visit_entries(&mut self, path: &Path, found: &Stat) -> Option<bool> {
-        let stamp = DirectoryStamp::of(found);
-        let is_settled = stamp.is_settled();
+        let stamp = Stamp::of_status(found);
+        let is_settled = is_settled(&stamp);
 
         let directory = self.open(path, found)?;
         // An extended attribute also marks a directory that was deleted and recreated.

@@ -5,9 +5,11 @@ use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, RawDir, Stat, flistxattr, fremovexattr, lstat};
+use content::Stamp;
+use rustix::fs::{Mode, OFlags, RawDir, flistxattr, fremovexattr, lstat};
 use rustix::io::Errno;
 use rustix::time::{ClockId, clock_gettime};
+use wire::EntryTime;
 
 use super::namespace::is_root_of_machine;
 
@@ -70,45 +72,28 @@ pub fn remove_program_attributes(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The state of a directory. The kernel updates its `ctime` whenever its entries, owner, mode or
-/// attributes change, so one system call is enough to detect a change.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct DirectoryStamp {
-    inode: u64,
-    /// The `ctime`, in seconds and nanoseconds.
-    changed: (i64, i64),
-}
-
-impl DirectoryStamp {
-    pub(crate) fn of(status: &Stat) -> Self {
-        Self {
-            inode: status.st_ino,
-            changed: (status.st_ctime, status.st_ctime_nsec.cast_signed()),
-        }
-    }
-
-    /// False if a later change could leave the stamp unchanged. This happens if the last change was
-    /// less than a clock tick ago, or if the file system stores only whole seconds.
-    pub(crate) fn is_settled(self) -> bool {
-        // The clock that the kernel uses for file time stamps.
-        let now = clock_gettime(ClockId::RealtimeCoarse);
-        self.changed.1 != 0 && self.changed < (now.tv_sec, now.tv_nsec)
-    }
+/// False if a later change of a directory could leave its stamp unchanged. This happens if the last
+/// change was less than a clock tick ago, or if the file system stores only whole seconds.
+pub(crate) fn is_settled(stamp: &Stamp) -> bool {
+    // The clock that the kernel uses for file time stamps.
+    let now = clock_gettime(ClockId::RealtimeCoarse);
+    let EntryTime { s, ns } = stamp.changed;
+    ns != 0 && (s, i64::from(ns)) < (now.tv_sec, now.tv_nsec)
 }
 
 /// The stamps of a set of directories at one point in time.
 #[derive(Debug)]
-pub(crate) struct Snapshot(Vec<(PathBuf, DirectoryStamp)>);
+pub(crate) struct Snapshot(Vec<(PathBuf, Stamp)>);
 
-fn stamp(path: &Path) -> Option<DirectoryStamp> {
-    lstat(path).ok().as_ref().map(DirectoryStamp::of)
+fn stamp(path: &Path) -> Option<Stamp> {
+    lstat(path).ok().as_ref().map(Stamp::of_status)
 }
 
 impl Snapshot {
     /// Returns `None` unless all stamps are settled.
     pub(crate) fn take(paths: impl IntoIterator<Item = PathBuf>) -> Option<Self> {
         let stamps = paths.into_iter().map(|path| {
-            let stamp = stamp(&path).filter(|it| it.is_settled())?;
+            let stamp = stamp(&path).filter(is_settled)?;
             Some((path, stamp))
         });
         stamps.collect::<Option<_>>().map(Self)

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use client::{ResultEntry, SeenFile, SentFiles};
-use content::{DirectoryEntry, DirectoryHandle, Hasher, hash_bytes};
+use content::{DirectoryEntry, DirectoryHandle, Hasher, Stamp, hash_bytes};
 use wire::path::as_path;
 use wire::workspace::OUTSIDE_RESULTS;
-use wire::{EntryKind, EntryTime, Hash};
+use wire::{EntryKind, Hash};
 
 use crate::tree::{FileStamp, HashIndex};
 
@@ -239,10 +239,7 @@ fn conflict<T>(why: &str) -> io::Result<T> {
 fn copy(from: &DirectoryEntry, to: &DirectoryEntry) -> io::Result<()> {
     let found = from.metadata()?.ok_or(ErrorKind::NotFound)?;
     if found.is_symlink() {
-        let modified = EntryTime {
-            s: found.mtime(),
-            ns: found.mtime_nsec() as u32,
-        };
+        let modified = Stamp::of(&found).modified;
         return to.create_symlink(&from.symlink_target()?, modified);
     }
 
@@ -285,8 +282,7 @@ fn replacement_of(seen: SeenFile, found: &Metadata, local: Option<Hash>) -> Opti
             (found.is_symlink() && local == Some(target)).then_some(Replacement::Safe)
         }
         SeenFile::Listed { length, modified } => {
-            let listed = (length, modified.s, i64::from(modified.ns));
-            let is_same = listed == (found.len(), found.mtime(), found.mtime_nsec());
+            let is_same = Stamp::of(found).matches(length, modified);
             (found.is_file() && is_same).then_some(Replacement::AfterMovingAside)
         }
     }
@@ -315,7 +311,7 @@ mod tests {
     fn a_destination(state: EntryState, is_copy: bool) -> (tempfile::TempDir, Destination) {
         let temporary = tempfile::tempdir().expect("a directory");
         let real = temporary.path().canonicalize().expect("it exists");
-        let never = EntryTime { s: 0, ns: 0 };
+        let never = wire::EntryTime { s: 0, ns: 0 };
 
         let mut layer = TreeWriter::new(never);
         let mut parent = 0;

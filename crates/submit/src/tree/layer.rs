@@ -9,13 +9,14 @@ use std::io::{self, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
+use content::Stamp;
 use content::tree::EntryState;
 use rustix::fs::{Access, Mode, OFlags, access};
 use tempfile::NamedTempFile;
 use wire::EntryTime;
 
 use super::hash_index::FileStamp;
-use super::walk::{FileSet, SetDirectory, SetEntry, SetFile, modified};
+use super::walk::{FileSet, SetDirectory, SetEntry, SetFile};
 
 impl FileSet {
     /// An empty layer.
@@ -54,7 +55,7 @@ impl FileSet {
             self.insert(path, SetEntry::File(file));
         } else if let Ok(target) = path.read_link() {
             let target = target.into_os_string().into_vec();
-            let modified = modified(metadata);
+            let modified = Stamp::of(metadata).modified;
             self.insert(path, SetEntry::Symlink { target, modified });
         }
     }
@@ -160,7 +161,7 @@ impl SetFile {
 
         // If the copy mixes two versions of the file, it must not be mistaken for the first
         // version.
-        self.modified = modified(&file.metadata()?);
+        self.modified = Stamp::of(&file.metadata()?).modified;
         Ok(())
     }
 

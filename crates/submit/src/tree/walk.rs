@@ -9,6 +9,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Component, Path, PathBuf};
 
 use client::ClientError;
+use content::Stamp;
 use content::tree::{DEPTH_MAX, ENTRIES_MAX, EntryState};
 use job::is_of_system;
 use tempfile::TempPath;
@@ -97,8 +98,8 @@ impl Default for SetDirectory {
 impl SetDirectory {
     pub(super) fn of(metadata: &Metadata) -> Self {
         Self {
-            modified: modified(metadata),
-            changed: changed(metadata),
+            modified: Stamp::of(metadata).modified,
+            changed: Stamp::of(metadata).changed,
             mode: metadata.mode(),
             ..Self::default()
         }
@@ -110,10 +111,10 @@ impl SetFile {
         Self {
             path: path.to_owned(),
             length: metadata.len(),
-            modified: modified(metadata),
+            modified: Stamp::of(metadata).modified,
             mode: metadata.mode(),
             stamp: FileStamp::of_file(metadata),
-            changed: changed(metadata),
+            changed: Stamp::of(metadata).changed,
             state: EntryState::Present,
             copy: None,
         }
@@ -306,7 +307,7 @@ impl Walk<'_> {
             if let Some(target) = self.kept_target(parent, &path, &real)? {
                 return Ok(Some(SetEntry::Symlink {
                     target: target.into_os_string().into_vec(),
-                    modified: modified(own),
+                    modified: Stamp::of(own).modified,
                 }));
             }
             real = real
@@ -413,18 +414,4 @@ fn file_entry(path: &Path, metadata: &Metadata) -> Result<SetEntry, ClientError>
     }
 
     Ok(SetEntry::File(SetFile::of(path, metadata)))
-}
-
-fn changed(metadata: &Metadata) -> EntryTime {
-    EntryTime {
-        s: metadata.ctime(),
-        ns: metadata.ctime_nsec() as u32,
-    }
-}
-
-pub(super) fn modified(metadata: &Metadata) -> EntryTime {
-    EntryTime {
-        s: metadata.mtime(),
-        ns: metadata.mtime_nsec() as u32,
-    }
 }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use client::report::Failure;
 use client::{Connection, Trust};
+use content::Stamp;
 use content::tree::EntryState;
 use content::workspace::{Found, NodeContent, Workspace};
 use wire::workspace::{FileRequest, JobWorkspace, WorkspaceUpload};
@@ -312,9 +313,8 @@ impl<'a> Upload<'a> {
             .filter(|_| !local.is_dir())
         {
             let listed = workspace.entry(node.first);
-            let time = listed.modified();
-            let listed = (listed.length(), time.s, i64::from(time.ns));
-            return !local.is_file() || listed != (local.len(), local.mtime(), local.mtime_nsec());
+            let is_same = Stamp::of(local).matches(listed.length(), listed.modified());
+            return !local.is_file() || !is_same;
         }
 
         let mut project = self.record.grants.project.iter();

@@ -11,6 +11,7 @@ use std::thread;
 
 use client::records::{PAYLOAD_SIZE_MAX, RecordSocket};
 use client::{GraphDraft, Streams};
+use content::Stamp;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::retry_on_intr;
 use rustix::net::RecvFlags;
@@ -234,8 +235,7 @@ impl OwnInput {
 
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, start + offset)?;
-        let version = |it: &Metadata| (it.len(), it.ctime(), it.ctime_nsec());
-        if version(&self.file.metadata()?) != version(&self.metadata) {
+        if Stamp::of(&self.file.metadata()?) != Stamp::of(&self.metadata) {
             return Err(InputError::NotRepeatable);
         }
         Ok(bytes)

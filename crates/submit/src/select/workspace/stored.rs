@@ -1,15 +1,14 @@
 //! Chooses the workspace files that are stored before the job is acknowledged.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use client::HINTS_LAYER_PATH;
 use client::escape::{printable, quoted};
 use client::report::{Failure, LISTED_MAX, listed};
 use client::request::Text;
-use content::hash_bytes;
 use content::reads::BYTECODE_DIRECTORY;
+use content::{Stamp, hash_bytes};
 use wire::workspace::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 
 use super::{BUDGET, WorkspaceSelector};
@@ -262,9 +261,7 @@ impl WorkspaceSelector<'_> {
                     return false;
                 };
 
-                let time = earlier.modified();
-                let has_time =
-                    (time.s, time.ns.into()) == (file.metadata.mtime(), file.metadata.mtime_nsec());
+                let has_time = Stamp::of(&file.metadata).modified == earlier.modified();
                 let has_content =
                     || fs::read(&file.path).is_ok_and(|bytes| hash_bytes(&bytes) == earlier.hash());
                 earlier.length() == file.metadata.len() && (has_time || has_content())

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use client::report::Failure;
 use client::{Connection, JobDraft};
+use content::Stamp;
 use content::workspace::{NodeContent, Workspace};
 use live::{Access, Origin, Policy, errno_of};
 use node::Clock;
@@ -367,9 +368,7 @@ impl LivePolicy {
         };
 
         let stored = self.snapshot.entry(at);
-        let time = stored.modified();
-        stored.length() == metadata.len()
-            && (time.s, i64::from(time.ns)) == (metadata.mtime(), metadata.mtime_nsec())
+        Stamp::of(metadata).matches(stored.length(), stored.modified())
             && changed_at(metadata).0 + CLOCK_TICK_US < self.workspace.origin.listed_at.0
     }
 
