@@ -6,18 +6,17 @@
 //! different numbers of layers never see different files.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use node::path_walk::PathWalk;
 use wire::EntryKind;
 use wire::path::as_path;
 
 use crate::tree::{Entry, EntryState, Tree, TreeFile, TreeWriter};
 
-/// Maximum number of symlinks that are followed in one path, as in Linux.
-const SYMLINKS_MAX: usize = 40;
 /// The entries by which a venv and a conda environment are recognized.
 pub const ENVIRONMENT_MARKS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
 
@@ -275,25 +274,17 @@ impl<B: AsRef<[u8]>> Workspace<B> {
     /// symlinks.
     pub fn resolve(&self, path: &Path, aliases: &BTreeMap<&Path, &Path>) -> PathBuf {
         let mut real = PathBuf::from("/");
-        let mut rest: Vec<OsString> = path.iter().rev().map(Into::into).collect();
-        let mut symlinks = 0;
+        let mut walk = PathWalk::new(path);
+        while let Some(step) = walk.next() {
+            step.apply_to(&mut real);
 
-        while let Some(name) = rest.pop() {
-            match Path::new(&name).components().next() {
-                Some(Component::ParentDir) => drop(real.pop()),
-                Some(Component::RootDir | Component::Normal(_)) => real.push(name),
-                Some(Component::CurDir | Component::Prefix(_)) | None => {}
-            }
-
-            if let Some(target) = aliases.get(real.as_path()) {
+            if let Some(target) = aliases.get(&*real) {
                 real = target.into();
-            } else if let Some(target) = self
+            } else if self
                 .symlink_target(&real)
-                .filter(|_| symlinks < SYMLINKS_MAX)
+                .is_some_and(|target| walk.follow(target))
             {
-                symlinks += 1;
                 real.pop();
-                rest.extend(target.iter().rev().map(Into::into));
             }
         }
         real

@@ -9,10 +9,10 @@ mod top;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use job::without_dots;
+use crate::path_walk::{PathWalk, Step};
 
 pub use top::{TopDirectory, top_directories};
 
@@ -32,8 +32,6 @@ const LOCAL_FUSE_TYPES: [&str; 8] = [
     "fuse.snapfuse",
     "fuse.squashfuse",
 ];
-/// Maximum number of symlinks in one path, as in Linux.
-const SYMLINKS_MAX: u32 = 40;
 
 /// A line of `/proc/self/mountinfo`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -143,30 +141,19 @@ impl MountTable {
     /// unchecked. Returns `None` if a local part does not exist.
     pub fn real_path(&self, path: &Path) -> Option<PathBuf> {
         let mut real = PathBuf::from("/");
-        let mut rest = path.to_owned();
-        let mut symlinks = 0;
+        let mut walk = PathWalk::new(path);
+        let mut is_remote = false;
+        while let Some(step) = walk.next() {
+            step.apply_to(&mut real);
+            is_remote = is_remote || self.is_remote(&real);
 
-        loop {
-            let mut components = rest.components();
-            let Some(first) = components.next() else {
-                return Some(real);
-            };
-            let mut next = components.as_path().to_owned();
-            real = without_dots(&real.join(first));
-
-            if self.is_remote(&real) {
-                return Some(without_dots(&real.join(next)));
-            }
-            if matches!(first, Component::Normal(_)) && real.symlink_metadata().ok()?.is_symlink() {
-                symlinks += 1;
-                if symlinks > SYMLINKS_MAX {
-                    return None;
-                }
-                next = real.read_link().ok()?.join(next);
+            let is_checked = !is_remote && matches!(step, Step::Child(_));
+            if is_checked && real.symlink_metadata().ok()?.is_symlink() {
+                walk.follow(&real.read_link().ok()?).then_some(())?;
                 real.pop();
             }
-            rest = next;
         }
+        Some(real)
     }
 
     fn remote_mount_of(&self, path: &Path) -> Option<&Mount> {

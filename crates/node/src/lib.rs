@@ -17,6 +17,7 @@ pub mod log;
 mod membership;
 pub mod metrics;
 mod network;
+pub mod path_walk;
 pub mod program;
 pub mod quantity;
 mod security;

@@ -17,6 +17,7 @@ use client::ClientError;
 use client::report::Failure;
 use content::tree::{DEPTH_MAX, EntryState};
 use content::workspace::ENVIRONMENT_MARKS;
+use node::path_walk::{PathWalk, Step};
 use rustix::fs::FileType;
 use wire::limit::NAME_SIZE_MAX;
 
@@ -27,8 +28,6 @@ use super::rules::Rule;
 use super::software::is_apart_from_environment;
 use crate::tree::FileSet;
 
-/// Maximum number of symlinks that are followed in one path, as in Linux.
-const SYMLINKS_MAX: usize = 40;
 /// Maximum size of a small file, in bytes.
 pub(crate) const SMALL_SIZE_MAX: u64 = 1 << 20;
 /// Maximum number of directories that are read ahead together.
@@ -349,26 +348,23 @@ impl<'a> Scan<'a> {
     /// path does not exist, the error is the last entry that does.
     pub(crate) fn follow(&mut self, path: &Path) -> Result<EntryId, EntryId> {
         let mut at = ROOT;
-        let mut rest: Vec<OsString> = path.iter().rev().map(Into::into).collect();
-        let mut symlinks = 0;
-
-        while let Some(name) = rest.pop() {
-            at = match Path::new(&name).components().next() {
-                Some(Component::Normal(name)) => self.child(at, name).ok_or(at)?,
-                Some(Component::RootDir) => ROOT,
-                Some(Component::ParentDir) => self[at].parent,
-                Some(Component::CurDir | Component::Prefix(_)) | None => at,
+        let mut walk = PathWalk::new(path);
+        while let Some(step) = walk.next() {
+            at = match step {
+                Step::Child(name) => self.child(at, &name).ok_or(at)?,
+                Step::Root => ROOT,
+                Step::Parent => self[at].parent,
             };
             self.show(at);
 
             if self[at].metadata.is_symlink() && !self[at].is_hidden {
-                let target = self[at]
+                if !self[at]
                     .path
                     .read_link()
-                    .ok()
-                    .filter(|_| symlinks < SYMLINKS_MAX);
-                rest.extend(target.ok_or(at)?.iter().rev().map(Into::into));
-                symlinks += 1;
+                    .is_ok_and(|target| walk.follow(&target))
+                {
+                    return Err(at);
+                }
                 at = self[at].parent;
             }
         }
