@@ -1,15 +1,18 @@
-//! Creates files below a directory without following any symlink.
+//! Writes files below a directory without following any symlink. Inputs, checkpoints and downloads
+//! all reach the disk this way.
 //!
 //! The names come from jobs, and the directory may already contain symlinks that a job created.
 //! Each component of a name is opened relative to the one before it, so the kernel never resolves
 //! more than one name at a time.
 
 use std::ffi::OsStr;
-use std::fs::File;
+use std::fs::{File, FileTimes, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Timespec, Timestamps};
 use rustix::io::Errno;
@@ -125,6 +128,18 @@ impl DirectoryEntry {
         self.open_with(OFlags::RDWR | OFlags::CREATE | OFlags::EXCL, mode)
     }
 
+    /// Creates a file with the content that `write` gives it. Only its owner can open it until then.
+    pub fn write_file<E: From<io::Error>>(
+        &self,
+        mode: u32,
+        modified: EntryTime,
+        write: impl FnOnce(&mut File) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut file = self.create_file(0o600)?;
+        write(&mut file)?;
+        Ok(set_attributes(&file, mode, modified)?)
+    }
+
     /// Opens an existing file or directory for reading. Fails if it is a symlink.
     pub fn open(&self) -> io::Result<File> {
         self.open_with(OFlags::RDONLY, 0)
@@ -182,6 +197,25 @@ impl DirectoryEntry {
             other.name(),
         )?)
     }
+}
+
+/// Gives a complete file or directory its permission bits and its modification time.
+pub fn set_attributes(file: &File, mode: u32, modified: EntryTime) -> io::Result<()> {
+    file.set_permissions(Permissions::from_mode(mode & 0o777))?;
+    file.set_times(FileTimes::new().set_modified(entry_time(modified)))
+}
+
+/// Returns the time as a `SystemTime`, or 1970 if that cannot represent it.
+pub fn entry_time(at: EntryTime) -> SystemTime {
+    let distance = Duration::from_secs(at.s.unsigned_abs());
+    let seconds = if at.s >= 0 {
+        UNIX_EPOCH.checked_add(distance)
+    } else {
+        UNIX_EPOCH.checked_sub(distance)
+    };
+    seconds
+        .and_then(|seconds| seconds.checked_add(Duration::from_nanos(at.ns.into())))
+        .unwrap_or(UNIX_EPOCH)
 }
 
 #[cfg(test)]

@@ -3,17 +3,14 @@
 //! Directories and symlinks are created first, then the files, pack by pack so that each pack is
 //! read once. The directories' times are set last, because creating files changes them.
 
-use std::fs::{File, FileTimes, Permissions};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use wire::{EntryKind, EntryTime};
+use wire::EntryKind;
 
 use crate::tree::{Entry, PACK_SIZE_MAX, Tree, TreeFile};
-use crate::{DirectoryEntry, DirectoryHandle, StoredRange, hash_bytes};
+use crate::{DirectoryEntry, DirectoryHandle, StoredRange, hash_bytes, set_attributes};
 
 /// Reads and writes the files of a tree for [`write_tree`].
 pub trait WriteTree {
@@ -158,8 +155,7 @@ impl<B: AsRef<[u8]>> Destination<'_, B> {
         };
 
         // The owner must be able to read the directory and delete its contents.
-        directory.set_permissions(Permissions::from_mode(entry.mode() | 0o700))?;
-        directory.set_times(FileTimes::new().set_modified(time(entry.modified())))
+        set_attributes(&directory, entry.mode() | 0o700, entry.modified())
     }
 
     fn place(&self, at: usize) -> io::Result<DirectoryEntry> {
@@ -196,15 +192,7 @@ fn verified_piece<'a>(pack: &'a [u8], entry: &Entry) -> io::Result<&'a [u8]> {
 
 /// Writes a new file with the entry's mode and time.
 pub fn write_entry(bytes: &[u8], entry: &Entry, to: &DirectoryEntry) -> io::Result<()> {
-    let mut file = to.create_file(0o600)?;
-    file.write_all(bytes)?;
-    finish_entry(&file, entry)
-}
-
-/// Sets the mode and time of a file that has the entry's content.
-pub fn finish_entry(file: &File, entry: &Entry) -> io::Result<()> {
-    file.set_permissions(Permissions::from_mode(entry.mode()))?;
-    file.set_times(FileTimes::new().set_modified(time(entry.modified())))
+    to.write_file(entry.mode(), entry.modified(), |file| file.write_all(bytes))
 }
 
 /// Returns the parent directory of each entry; the root is its own parent.
@@ -234,19 +222,6 @@ pub fn entry_path<'a>(
         path.push(std::ffi::OsStr::from_bytes(name));
     }
     path
-}
-
-/// Returns the time as a `SystemTime`, or 1970 if that cannot represent it.
-pub fn time(at: EntryTime) -> SystemTime {
-    let distance = Duration::from_secs(at.s.unsigned_abs());
-    let seconds = if at.s >= 0 {
-        UNIX_EPOCH.checked_add(distance)
-    } else {
-        UNIX_EPOCH.checked_sub(distance)
-    };
-    seconds
-        .and_then(|seconds| seconds.checked_add(Duration::from_nanos(at.ns.into())))
-        .unwrap_or(UNIX_EPOCH)
 }
 
 #[cfg(test)]
@@ -322,7 +297,7 @@ mod tests {
     fn a_tree(second: &[u8]) -> (Tree<Vec<u8>>, Contents) {
         let contents = vec![b"onethree".to_vec(), b"twofour".to_vec(), b"whole".to_vec()];
         let hashes: Vec<Hash> = contents.iter().map(|bytes| hash_bytes(bytes)).collect();
-        let at = |s| EntryTime { s, ns: 5 };
+        let at = |s| wire::EntryTime { s, ns: 5 };
         let mut to = TreeWriter::new(at(1_000_000_000));
         for (bytes, hash) in contents.iter().zip(&hashes) {
             to.add_stored(*hash, bytes.len() as u64);

@@ -25,14 +25,11 @@ mod store;
 pub mod tree;
 pub mod workspace;
 
-pub use beneath::{DirectoryEntry, DirectoryHandle};
+pub use beneath::{DirectoryEntry, DirectoryHandle, entry_time, set_attributes};
 pub use compose::{PlacedResult, compose_tree};
 pub use compression::decompress;
 pub use download::{Download, RangeCheck, StoredRange, take_payload};
-pub use extract::{
-    WriteTree, entry_path, finish_entry, ranges_of_tree, time as entry_time, write_entry,
-    write_tree,
-};
+pub use extract::{WriteTree, entry_path, ranges_of_tree, write_entry, write_tree};
 pub use fetcher::{
     FetchError, Fetcher, FetcherAction, FetcherEvent, FetcherSettings, FetcherTask, FetcherTaskId,
     FetcherTicket, Fetching, NeededData, Outcome, Wanted, WantedRange,

@@ -5,14 +5,13 @@
 //! result, includes the restored files and deletions. The names come from another worker, so no
 //! symlink is followed.
 
-use std::fs::{self, File, FileTimes, Permissions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use content::DirectoryHandle;
+use content::{DirectoryHandle, set_attributes};
 use node::remove::remove_tree;
 use wire::EntryKind;
 use wire::job::WORK_DIRECTORY;
@@ -101,7 +100,9 @@ impl<'a> Restore<'a> {
             if file.entry.kind == EntryKind::Directory {
                 let directory = open_directory(&self.slot, place).map_err(at(place))?;
                 File::open(descriptor_path(&directory))
-                    .and_then(|directory| set_attributes(&directory, &file.entry))
+                    .and_then(|directory| {
+                        set_attributes(&directory, file.entry.mode, file.entry.modified())
+                    })
                     .map_err(at(place))?;
             }
         }
@@ -183,12 +184,14 @@ impl<'a> Restore<'a> {
         match entry.kind {
             EntryKind::Directory => to.create_directory().map(drop),
             EntryKind::Symlink => to.create_symlink(&entry.target, entry.modified()),
-            EntryKind::File => self.copy(file, to.create_file(0o600)?),
+            EntryKind::File => {
+                to.write_file(entry.mode, entry.modified(), |to| self.fill(to, file))
+            }
         }
     }
 
     /// Writes a file with its original holes.
-    fn copy(&self, file: &PackedFile, mut to: File) -> io::Result<()> {
+    fn fill(&self, to: &mut File, file: &PackedFile) -> io::Result<()> {
         let PackedPlace::Copied { offset } = file.place else {
             return Err(io::Error::other("it is not in the pack"));
         };
@@ -197,17 +200,11 @@ impl<'a> Restore<'a> {
         pack.seek(SeekFrom::Start(offset))?;
         for (offset, length) in file.entry.stored_parts() {
             to.seek(SeekFrom::Start(offset))?;
-            io::copy(&mut pack.take(length), &mut to)?;
+            io::copy(&mut pack.take(length), to)?;
         }
 
-        to.set_len(file.entry.length)?;
-        set_attributes(&to, &file.entry)
+        to.set_len(file.entry.length)
     }
-}
-
-fn set_attributes(file: &File, entry: &OutputEntry) -> io::Result<()> {
-    file.set_times(FileTimes::new().set_modified(content::entry_time(entry.modified())))?;
-    file.set_permissions(Permissions::from_mode(entry.mode & 0o777))
 }
 
 /// A file that could not be restored.

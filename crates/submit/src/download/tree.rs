@@ -6,7 +6,8 @@ use std::path::Path;
 use client::{ClientError, Connection, ReadError, ReadList};
 use content::tree::{Entry, Tree, TreeFile};
 use content::{
-    DirectoryEntry, DirectoryHandle, StoredRange, WriteTree, finish_entry, write_entry, write_tree,
+    DirectoryEntry, DirectoryHandle, StoredRange, WriteTree, set_attributes, write_entry,
+    write_tree,
 };
 
 /// Writes a stored tree as the new directory `root`. After an error, an incomplete directory
@@ -66,7 +67,8 @@ impl WriteTree for EntryFetcher<'_> {
             .map_err(|error| self.failed(path, error))?;
 
         self.fetch(StoredRange::of_entry(entry, file), &mut to)?;
-        finish_entry(&to, entry).map_err(|error| self.failed(path, error))
+        set_attributes(&to, entry.mode(), entry.modified())
+            .map_err(|error| self.failed(path, error))
     }
 
     fn write_piece(&mut self, bytes: &[u8], entry: &Entry, to: &DirectoryEntry) -> io::Result<()> {

@@ -1,12 +1,10 @@
 //! Writes results to local files.
 
-use std::fs::{File, FileTimes, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::thread;
 
 use client::{Connection, ReadError, ReadList, ResultEntry};
-use content::{DirectoryEntry, hash_bytes};
+use content::{DirectoryEntry, hash_bytes, set_attributes};
 use wire::EntryKind;
 use wire::path::as_path;
 
@@ -70,14 +68,13 @@ pub(super) fn fetch_results(
 
     // Handle directories last, because creating files changes their modification times.
     for result in of_kind(EntryKind::Directory).rev() {
-        let mode = Permissions::from_mode(result.entry.mode & 0o777 | 0o700);
         let directory = known
             .entry(&result.path)
             .and_then(|to| to.create_directory()?.as_file());
-        if let Err(error) = directory.and_then(|file| {
-            file.set_permissions(mode)
-                .and(file.set_times(times(result)))
-        }) {
+        let mode = result.entry.mode | 0o700;
+        if let Err(error) =
+            directory.and_then(|file| set_attributes(&file, mode, result.entry.modified()))
+        {
             fetched.fail(result, ReadError::Output(error))?;
         }
     }
@@ -120,13 +117,13 @@ fn fetch_large(
 ) -> Result<Option<FileStamp>, ReadError> {
     let mut failure = None;
     let placed = place(result, to, known, |part| {
-        let mut file = part.create_file(0o600)?;
-        failure = connection.read_sparse_result(list, result, &mut file).err();
-        if failure.is_some() {
-            return Err(ErrorKind::Interrupted.into());
-        }
-        file.set_len(result.entry.length)?;
-        finish(&file, result)
+        part.write_file(result.entry.mode, result.entry.modified(), |file| {
+            failure = connection.read_sparse_result(list, result, file).err();
+            if failure.is_some() {
+                return Err(ErrorKind::Interrupted.into());
+            }
+            file.set_len(result.entry.length)
+        })
     });
     placed.map_err(|error| failure.unwrap_or(ReadError::Output(error)))
 }
@@ -210,9 +207,9 @@ fn write_small(
     known: &Destination,
 ) -> io::Result<Option<FileStamp>> {
     place(result, to, known, |part| {
-        let mut file = part.create_file(0o600)?;
-        file.write_all(bytes)?;
-        finish(&file, result)
+        part.write_file(result.entry.mode, result.entry.modified(), |file| {
+            file.write_all(bytes)
+        })
     })
 }
 
@@ -244,22 +241,9 @@ fn place(
         // It may be the user's own file, which must not become provisional.
         return Ok(None);
     } else if result.entry.kind == EntryKind::File {
-        finish(&to.open()?, result)?;
+        set_attributes(&to.open()?, result.entry.mode, result.entry.modified())?;
     }
 
     let placed = to.metadata()?.ok_or(ErrorKind::NotFound)?;
     Ok(Some(FileStamp::of_file(&placed)))
-}
-
-fn modified(result: &ResultEntry) -> std::time::SystemTime {
-    content::entry_time(result.entry.modified())
-}
-
-fn times(result: &ResultEntry) -> FileTimes {
-    FileTimes::new().set_modified(modified(result))
-}
-
-fn finish(file: &File, result: &ResultEntry) -> io::Result<()> {
-    file.set_permissions(Permissions::from_mode(result.entry.mode & 0o777))?;
-    file.set_times(times(result))
 }

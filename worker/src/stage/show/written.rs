@@ -163,9 +163,8 @@ impl WrittenInputs {
         };
         let wanted = input.wanted();
         if mode & 0o111 == 0 {
-            let mut file = to.create_file(0o600)?;
-            self.files.copy_range(wanted, offset, length, &mut file)?;
-            return Ok(finish_file(&file, mode, modified)?);
+            let write = |file: &mut File| self.files.copy_range(wanted, offset, length, file);
+            return to.write_file(mode, modified, write);
         }
         // Fetch the file first: no slot process can start while an executable file is being
         // written.
@@ -221,19 +220,12 @@ impl WrittenInputs {
         // A process forked meanwhile would inherit the open file, and a file that is open for
         // writing cannot be executed.
         let _gate = (mode & 0o111 != 0).then(|| self.gate.lock());
-        let mut file = to.create_file(0o600)?;
-        write(&mut file)?;
-        finish_file(&file, mode, modified)
+        to.write_file(mode, modified, write)
     }
 }
 
 fn program_time() -> EntryTime {
     (SEALED_AT.as_secs() as i64).into()
-}
-
-fn finish_file(file: &File, mode: u32, modified: EntryTime) -> io::Result<()> {
-    file.set_permissions(Permissions::from_mode(mode))?;
-    file.set_times(FileTimes::new().set_modified(content::entry_time(modified)))
 }
 
 /// Creates the directories of a relative path, replacing any symlink or file. No program can reach

@@ -8,7 +8,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 
 use content::tree::{Entry, PACK_SIZE_MAX, TreeFile};
-use content::{DirectoryEntry, WriteTree, finish_entry, write_entry};
+use content::{DirectoryEntry, WriteTree, write_entry};
 use parking_lot::Mutex;
 
 use crate::mount::fetcher::InputError;
@@ -49,10 +49,9 @@ impl<O: FnMut(&TreeFile) -> Result<File, InputError>> WriteTree for CacheReader<
         let mut from = (self.open)(file)?;
         let _gate = entry.is_executable().then(|| self.gate.lock());
         let offset = entry.place().map_or(0, |(_, offset)| offset);
-        let written = to.create_file(0o600).and_then(|mut to| {
+        let written = to.write_file(entry.mode(), entry.modified(), |to| {
             from.seek(SeekFrom::Start(offset))?;
-            io::copy(&mut from.take(entry.length()), &mut to)?;
-            finish_entry(&to, entry)
+            io::copy(&mut from.take(entry.length()), to).map(drop)
         });
         written.map_err(|error| self.failed(path, error))
     }
