@@ -3,9 +3,7 @@
 use crate::scenario::*;
 use wire::credit::JobCredit;
 use wire::event::LogEvent;
-use wire::job::{
-    CHUNK_FILES_PATH, Dependency, FactorRows, Input, JobBody, JobSpec, ResultInput, TableFactor,
-};
+use wire::job::{Dependency, FactorRows, Input, JobBody, JobSpec, ResultInput, TableFactor};
 use wire::owner::JobOwner;
 use wire::{
     ArraySpec, ChunkRange, ChunkState, DependencyKind, FileId, FixedPart, JobId, JobState,
@@ -43,7 +41,7 @@ impl JobBuilder {
             file,
             Input {
                 file_length,
-                path: vec![b'a' + file],
+                path: vec![b'a' + file].into(),
                 ..Input::default()
             },
         )
@@ -59,7 +57,7 @@ impl JobBuilder {
         self.with_input(
             file,
             Input {
-                path: path.to_vec(),
+                path: path.into(),
                 ..tree
             },
         )
@@ -68,7 +66,7 @@ impl JobBuilder {
     /// Gives each chunk a file of its own.
     fn with_chunk_files(self) -> Self {
         let length = 4 * MIB * self.spec.array.count();
-        self.with_tree(20, CHUNK_FILES_PATH, length)
+        self.with_tree(20, b".zg/chunks", length)
     }
 
     /// Makes each chunk read the results of its counterpart in `job`.
@@ -297,13 +295,13 @@ fn a_worker_first_gets_the_chunks_that_it_had() {
 #[test]
 fn the_rows_of_a_table_stay_with_their_workers_if_one_of_their_files_changes() {
     let with_tree = |tree| {
-        let mut job = a_job("1-4").with_tree(tree, CHUNK_FILES_PATH, 16 * MIB);
+        let mut job = a_job("1-4").with_tree(tree, b".zg/chunks", 16 * MIB);
         let values = vec![b"1-4".to_vec()];
         job.spec.table.factors.push(TableFactor {
             columns: vec!["file".into()],
             rows: FactorRows::Values { values },
         });
-        job.spec.command.submit_dir = Some(b"/home/ann".to_vec());
+        job.spec.command.submit_dir = Some("/home/ann".into());
         job
     };
 

@@ -648,7 +648,7 @@ fn input_of(file: &StoredFile) -> JobSpec {
     let input = Input {
         hash: file.hash,
         file_length: file.length,
-        path: b"in".to_vec(),
+        path: "in".into(),
         ..Input::default()
     };
     JobSpec {

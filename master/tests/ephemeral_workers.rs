@@ -317,7 +317,7 @@ fn only_chunks_that_could_start_on_a_new_worker_count() {
 fn an_allocator_whose_workers_cannot_mount_learns_of_a_job_that_needs_it() {
     let mut master = with_ann();
     let mut spec = a_spec(1);
-    spec.project.project_dir = Some(b"/home/ann/project".to_vec());
+    spec.project.project_dir = Some("/home/ann/project".into());
     master.receives_from(ANN, submit(1, J1, &spec));
     assert_eq!(demand(&mut master).workers, 1);
 

@@ -4,10 +4,9 @@ use master::core::entry::Expiry;
 use master::core::log;
 use master::core::state::{RequestOutcome, State};
 use wire::change::{NodeStep, PinStep};
-use wire::job::{Input, PROGRAM_PATH};
+use wire::job::Input;
 use wire::record::{Receipt, StoredFile};
 use wire::result::{Bundle, ChunkResult};
-use wire::workspace::{LARGE_FILES_LAYER_PATH, PROJECT_LAYER_PATH};
 use wire::{
     AccountId, DropFiles, FileClass, FileId, FixedPart, ForgetJob, JobId, NodeId, NodeState,
     PinFile, Record, RecordFile, Role, WallTime, Writer,
@@ -61,7 +60,7 @@ impl Log {
     fn submit(&mut self, job: JobId, inputs: &[FileId]) -> RequestOutcome {
         let mut spec = a_spec(1);
         let input = |at| Input {
-            path: format!("in{at}").into_bytes(),
+            path: format!("in{at}").into_bytes().into(),
             ..Input::default()
         };
         spec.inputs.files = (0..inputs.len()).map(input).collect();
@@ -237,7 +236,7 @@ impl Log {
         let mut files = Vec::new();
         for (path, file) in inputs {
             spec.inputs.files.push(Input {
-                path: path.to_vec(),
+                path: (*path).into(),
                 ..Input::default()
             });
             files.push(*file);
@@ -283,9 +282,9 @@ fn code_is_kept_as_long_as_its_job() {
     let program = log.put(b"program");
     let data = log.put(b"data");
     let inputs = [
-        (PROJECT_LAYER_PATH, project),
-        (LARGE_FILES_LAYER_PATH, large_files),
-        (PROGRAM_PATH, program),
+        (&b".zg/view/project"[..], project),
+        (b".zg/view/large", large_files),
+        (b".zg/program", program),
         (b"data", data),
     ];
     log.run(1, J1, &inputs);

@@ -73,7 +73,7 @@ fn the_error_for_a_missing_input_names_it() {
     let input = Input {
         hash: file.hash,
         file_length: 6,
-        path: b"in/corpus".to_vec(),
+        path: "in/corpus".into(),
         ..Input::default()
     };
     let spec = |input: Input| JobSpec {
@@ -257,7 +257,7 @@ fn the_inputs_of_ended_jobs_are_deleted_early_when_storage_is_full() {
         .registers(W2_PEER, &a_node(STORAGE, Role::Storage, 1));
     let mut spec = a_spec(1);
     spec.inputs.files.push(Input {
-        path: b"in".to_vec(),
+        path: "in".into(),
         file_length: size_of::<wire::JobId>() as u64,
         ..Default::default()
     });

@@ -431,7 +431,7 @@ fn inputs_are_listed_after_the_job_has_ended() {
     let input = |(number, file): (usize, &StoredFile)| Input {
         hash: file.hash,
         file_length: file.length,
-        path: format!("in{number}").into_bytes(),
+        path: format!("in{number}").into_bytes().into(),
         ..Input::default()
     };
     let inputs: Vec<Input> = files.iter().enumerate().map(input).collect();

@@ -10,6 +10,7 @@ mod cache;
 mod environment;
 mod project;
 mod result_input;
+mod role;
 mod spec;
 mod table;
 
@@ -18,6 +19,7 @@ pub use cache::{CacheMark, EARLIER_JOBS_MAX, JobCache};
 pub use environment::{EncryptedVariables, Inherited, PlainVariables, Variables};
 pub use project::*;
 pub use result_input::{ResultChunks, ResultInput, ResultTable};
+pub use role::{InputRole, LayerKind, OutputRole, TablePart};
 pub use spec::*;
 pub use table::*;
 

@@ -8,28 +8,9 @@
 use std::path::{Path, PathBuf};
 
 use crate::file_systems::FileSystems;
-use crate::path::{as_path, is_plain_absolute, is_workspace_path};
+use crate::path::{RelativePath, UserPath, as_path, is_plain_absolute, is_workspace_path};
 use crate::{FileId, Hash, JobId, WallTime};
 
-/// The directory of the inputs that are layers. They take precedence in the order of the inputs.
-pub const LAYERS_PATH: &[u8] = b".zg/view/";
-/// The name of the layer with the project's small stored files.
-pub const PROJECT_LAYER_PATH: &[u8] = b".zg/view/project";
-/// The name of the layer with the project's large stored files.
-pub const LARGE_FILES_LAYER_PATH: &[u8] = b".zg/view/large";
-/// The name of the last layer, with the directories and the files that are not stored.
-pub const LISTING_LAYER_PATH: &[u8] = b".zg/view/listing";
-/// The name of the layer with the files of the table's rows.
-pub const ROWS_LAYER_PATH: &[u8] = b".zg/view/rows";
-/// The beginning of the name of an environment's layer.
-pub const SOFTWARE_LAYER_PATH: &[u8] = b".zg/view/software-";
-/// A result outside the working directory has this name, followed by its absolute path.
-pub const OUTSIDE_RESULTS: &[u8] = b".zg/root";
-/// An empty result with this name, followed by an absolute path, marks a deleted file.
-pub const DELETED_RESULTS: &[u8] = b".zg/deleted";
-/// In a checkpoint, a file of the working directory has this name, followed by `/NAME`, if
-/// `$ZG_OUTPUT_DIR` has taken `NAME`.
-pub const SHADOWED_FILES: &[u8] = b".zg/shadowed";
 /// The first byte of an encoded `FileRequest::Lookup`.
 const LOOKUP_MARK: &[u8] = b"?";
 /// Maximum number of a job's open file requests. Further requests are repeated later.
@@ -47,51 +28,51 @@ pub const READ_BLOCKS_MAX: usize = 4_096;
 pub struct JobWorkspace {
     /// The real path of the project, or else of the current directory. It appears at `/zg/work`
     /// too. `None` if the job runs in a directory of the worker.
-    #[bilrost(tag(1), encoding(plainbytes))]
-    pub project_dir: Option<Vec<u8>>,
+    #[bilrost(1)]
+    pub project_dir: Option<UserPath>,
     /// The working directory, relative to `project_dir`.
-    #[bilrost(tag(2), encoding(plainbytes))]
-    pub subdirectory: Vec<u8>,
+    #[bilrost(2)]
+    pub subdirectory: RelativePath,
     /// The real path of the home directory; `None` if it is not part of the workspace.
-    #[bilrost(tag(3), encoding(plainbytes))]
-    pub home: Option<Vec<u8>>,
+    #[bilrost(3)]
+    pub home: Option<UserPath>,
     /// The paths at which a sandbox mounts the workspace. In copy mode nothing is mounted, and
     /// these are the directories that have moved into the copy.
     #[bilrost(4)]
     pub roots: Vec<WorkspaceRoot>,
     /// The directories that the user has declared shared. They come from the worker's own file
     /// system, even inside a root, and chunks need a lease to use them.
-    #[bilrost(tag(5), encoding(plainbytes))]
-    pub shared: Vec<Vec<u8>>,
+    #[bilrost(5)]
+    pub shared: Vec<UserPath>,
     #[bilrost(7)]
     pub origin: WorkspaceOrigin,
     /// Further directories that come from the worker's own file system, even inside a root, if the
     /// worker has them: those that were detected as shared, and the workers' own network mounts.
     /// They need no lease.
-    #[bilrost(tag(8), encoding(plainbytes))]
-    pub in_place: Vec<Vec<u8>>,
+    #[bilrost(8)]
+    pub in_place: Vec<UserPath>,
     /// The hidden paths, which need not exist. They are never part of a result. A sandbox masks
     /// them inside `shared` and `in_place`, except in copy mode.
-    #[bilrost(tag(9), encoding(plainbytes))]
-    pub hidden: Vec<Vec<u8>>,
+    #[bilrost(9)]
+    pub hidden: Vec<UserPath>,
     /// The real paths of the stored software environments, if they need special handling: in copy
     /// mode they are relocated, and in a live workspace they stay private.
-    #[bilrost(tag(10), encoding(plainbytes))]
-    pub environments: Vec<Vec<u8>>,
+    #[bilrost(10)]
+    pub environments: Vec<UserPath>,
     /// In a live workspace, the real paths of the inputs. They are read-only snapshots.
-    #[bilrost(tag(11), encoding(plainbytes))]
-    pub inputs: Vec<Vec<u8>>,
+    #[bilrost(11)]
+    pub inputs: Vec<UserPath>,
 }
 
 /// A file or directory of a workspace that programs see at a path.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
 pub struct WorkspaceRoot {
-    #[bilrost(tag(1), encoding(plainbytes))]
-    pub path: Vec<u8>,
+    #[bilrost(1)]
+    pub path: UserPath,
     /// The root's path in the workspace. It differs from `path` if the user typed a path that
     /// contains a symlink.
-    #[bilrost(tag(2), encoding(plainbytes))]
-    pub real: Vec<u8>,
+    #[bilrost(2)]
+    pub real: UserPath,
 }
 
 /// The computer that has listed a workspace. It has no effect on what programs see.
@@ -139,34 +120,31 @@ impl LayerReads {
 
 impl JobWorkspace {
     pub fn project_dir(&self) -> Option<&Path> {
-        self.project_dir.as_deref().map(as_path)
+        self.project_dir.as_deref()
     }
 
     pub fn home(&self) -> Option<&Path> {
-        self.home.as_deref().map(as_path)
+        self.home.as_deref()
     }
 
     /// Returns the real path of the working directory.
     pub fn directory(&self) -> Option<PathBuf> {
-        let inner = as_path(&self.subdirectory);
-        Some(self.project_dir()?.iter().chain(inner).collect())
+        Some(
+            self.project_dir()?
+                .iter()
+                .chain(&*self.subdirectory)
+                .collect(),
+        )
     }
 
     /// Returns the topmost root or project directory that contains this real path, as a real path.
     pub fn root_of(&self, path: &Path) -> Option<&Path> {
-        let roots = self.roots.iter().map(|root| as_path(&root.real));
+        let roots = self.roots.iter().map(|root| &*root.real);
         roots
             .chain(self.project_dir())
             .filter(|root| path.starts_with(root))
             .min_by_key(|root| root.as_os_str().len())
     }
-}
-
-/// Returns true for a result that is not in the working directory, or marks a deleted file.
-pub fn is_outside_result(name: &[u8]) -> bool {
-    let name = as_path(name);
-    let prefixes = [OUTSIDE_RESULTS, DELETED_RESULTS, SHADOWED_FILES];
-    prefixes.iter().any(|it| name.starts_with(as_path(it)))
 }
 
 /// What a worker needs to know about a real path.

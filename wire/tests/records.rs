@@ -36,7 +36,7 @@ fn a_full_spec() -> JobSpec {
     spec.command.environment = [(b"K".to_vec(), b"V".to_vec())].into();
     spec.command.chunk_environment = [(b"C".to_vec(), b"{#}".to_vec())].into();
     spec.command.replace = Some(b"{}".to_vec());
-    spec.command.submit_dir = Some(b"/s".to_vec());
+    spec.command.submit_dir = Some("/s".into());
     spec.command.is_noop = true;
 
     let path = b"in".to_vec();
@@ -44,7 +44,7 @@ fn a_full_spec() -> JobSpec {
         hash: Hash([3; 32]),
         file_length: 9,
         piece: Some((1, 2)),
-        path,
+        path: path.into(),
         executable: true,
         is_tree: true,
         modified_ns: None,
@@ -139,9 +139,9 @@ fn a_table_and_a_project_keep_their_bytes() {
     ];
 
     let project = Project {
-        project_dir: Some(b"/f".to_vec()),
+        project_dir: Some("/f".into()),
         mounts: vec![JobMount {
-            path: b"/m".to_vec(),
+            path: "/m".into(),
             kind: MountKind::Prefix,
         }],
         chunk_inputs: vec![ChunkInput {
@@ -151,7 +151,7 @@ fn a_table_and_a_project_keep_their_bytes() {
         program: Some(b"/p".to_vec()),
         architecture: Some("x".into()),
         interpreters: vec![SystemPython {
-            path: b"/i".to_vec(),
+            path: "/i".into(),
             version: "3".into(),
         }],
         workspace: None,

@@ -191,7 +191,7 @@ fn a_job_with_a_path_outside_its_directory_is_refused_and_later_commands_are_exe
     let mut worker = a_worker().build();
     let input = |path: &[u8]| wire::job::Input {
         file_length: 1,
-        path: path.to_vec(),
+        path: path.into(),
         ..Default::default()
     };
     worker.spec.inputs.files = vec![input(b"../../../etc/passwd")];

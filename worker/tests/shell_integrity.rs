@@ -92,7 +92,7 @@ fn a_chunk_runs_again_if_its_open_input_is_changed() {
         let job = JobId::now();
         assign(&mut mounted, job, 0, 1, &inputs, &script);
         mounted.site.until("the file is open", |_| printed.exists());
-        let path = if input.1.path == b"p" {
+        let path = if input.1.path.as_bytes() == b"p" {
             part.clone()
         } else {
             stored(&mounted, input)

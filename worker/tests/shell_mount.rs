@@ -47,7 +47,7 @@ fn inputs_of_any_name_and_size_are_read_through_the_mount() {
     inputs.push((
         inputs[4].0,
         Input {
-            path: b"again".to_vec(),
+            path: "again".into(),
             ..inputs[4].1.clone()
         },
     ));
@@ -82,8 +82,8 @@ fn inputs_of_any_name_and_size_are_read_through_the_mount() {
     let mut found = String::new();
     for (_, input) in &inputs {
         use std::os::unix::ffi::OsStrExt;
-        let read =
-            fs::read(unpacked.join(std::ffi::OsStr::from_bytes(&input.path))).expect("it was read");
+        let read = fs::read(unpacked.join(std::ffi::OsStr::from_bytes(input.path.as_bytes())))
+            .expect("it was read");
         found += &format!("{} {}\n", content::hash_bytes(&read), read.len());
     }
     assert_eq!(found, expected);
@@ -237,7 +237,7 @@ fn without_a_mount_programs_find_the_same_input_directory() {
     inputs.push((
         inputs[1].0,
         Input {
-            path: b"piece".to_vec(),
+            path: "piece".into(),
             piece: Some((10, 2000)),
             ..inputs[1].1.clone()
         },
@@ -245,7 +245,7 @@ fn without_a_mount_programs_find_the_same_input_directory() {
     inputs.push((
         inputs[0].0,
         Input {
-            path: b"tool".to_vec(),
+            path: "tool".into(),
             executable: true,
             ..inputs[0].1.clone()
         },

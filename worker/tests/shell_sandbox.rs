@@ -445,7 +445,7 @@ fn identical_chunks_produce_identical_output_in_every_slot() {
     let input = Input {
         hash,
         file_length: text.len() as u64,
-        path: b"main.c".to_vec(),
+        path: "main.c".into(),
         ..Input::default()
     };
     let script = "pwd; env | grep /; realpath main.c; ls; echo 1 >>main.c; cat main.c; echo >/dev/shm/x; ls -l /proc/self/cwd | tail -c 9";

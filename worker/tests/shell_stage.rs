@@ -29,7 +29,7 @@ fn a_damaged_input_fails_immediately_until_it_is_repaired(settings: &str) {
     let input = Input {
         hash,
         file_length: content.len() as u64,
-        path: b"f".to_vec(),
+        path: "f".into(),
         ..Input::default()
     };
     let mut running = site.start_in_cluster_with(settings);

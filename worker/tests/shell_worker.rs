@@ -234,7 +234,7 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
         Input {
             hash,
             file_length,
-            path,
+            path: path.into(),
             ..Input::default()
         }
     };
@@ -337,7 +337,7 @@ fn an_input_changed_by_a_program_is_restored_for_the_next_job() {
     let input = Input {
         hash,
         file_length: 8,
-        path: b"f".to_vec(),
+        path: "f".into(),
         ..Input::default()
     };
     let run = |site: &mut Site, script: &str| {
@@ -432,7 +432,7 @@ fn each_failure_has_a_cause_and_a_message() {
 
     let missing = Input {
         file_length: 1,
-        path: b"x".to_vec(),
+        path: "x".into(),
         ..Input::default()
     };
     let spec = JobSpec {
@@ -522,7 +522,7 @@ fn a_stored_program_runs_in_any_directory() {
     let tool = Input {
         hash,
         file_length: text.len() as u64,
-        path: b"bin/tool".to_vec(),
+        path: "bin/tool".into(),
         ..Input::default()
     };
     let elsewhere = site.path("elsewhere");

@@ -1,6 +1,7 @@
 //! Makes text safe to show on a terminal, or to paste into a shell.
 
 use std::ffi::OsStr;
+use std::path::Path;
 
 /// Quotes an argument for a shell, if necessary.
 pub fn quoted(word: impl AsRef<OsStr>) -> String {
@@ -19,6 +20,10 @@ pub fn printable(bytes: &[u8]) -> String {
     text.chars()
         .map(|c| if moves(c) { '\u{fffd}' } else { c })
         .collect()
+}
+
+pub fn printable_path(path: &Path) -> String {
+    printable(path.as_os_str().as_encoded_bytes())
 }
 
 #[cfg(test)]

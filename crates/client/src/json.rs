@@ -287,13 +287,13 @@ fn output(name: &[u8], entry: &OutputEntry, place: Option<FileAddress>) -> Outpu
 
 /// Builds the JSON object for a file, directory or symlink in the results of a job.
 pub fn result(result: &ResultEntry) -> OutputFileJson {
-    output(&result.path, &result.entry, result.place)
+    output(result.path.as_bytes(), &result.entry, result.place)
 }
 
 /// Builds the JSON object for an input of a job.
 pub fn job_input(file: FileId, input: &Input) -> JobInputJson {
     JobInputJson {
-        path: text(&input.path),
+        path: text(input.path.as_bytes()),
         file: FileAddress {
             file,
             piece: input.piece,

@@ -28,7 +28,7 @@ pub use files::read::ReadList;
 pub use files::retention::{Checked, FileCheck};
 pub use files::upload::{InputSource, stage_reader};
 pub use jobs::directory::{directory_name, directory_of};
-pub use jobs::draft::{HINTS_LAYER_PATH, JobDraft};
+pub use jobs::draft::JobDraft;
 pub use jobs::fit::{FitCheck, FitRefusal};
 pub use jobs::graph::{GraphDraft, Resumption};
 pub use jobs::input_files::{FileContents, SeenFile, SentFiles, first_difference};

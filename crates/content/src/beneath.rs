@@ -53,9 +53,14 @@ impl DirectoryHandle {
 
     /// Returns the directory entry for a relative path, and creates its parent directories. Fails
     /// if a parent is a symlink or a file, or if a component is not a plain name.
-    pub fn entry(&self, path: &[u8]) -> io::Result<DirectoryEntry> {
+    pub fn entry(&self, path: impl AsRef<Path>) -> io::Result<DirectoryEntry> {
         let mut entry: Option<DirectoryEntry> = None;
-        for name in path.split(|byte| *byte == b'/') {
+        for name in path
+            .as_ref()
+            .as_os_str()
+            .as_bytes()
+            .split(|byte| *byte == b'/')
+        {
             if matches!(name, b"" | b"." | b"..") {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidInput,
@@ -234,11 +239,11 @@ mod tests {
         let never = EntryTime { s: 0, ns: 0 };
 
         handle
-            .entry(b"a/link")
+            .entry("a/link")
             .and_then(|entry| entry.create_symlink(b"../../outside", never))
             .expect("created");
         handle
-            .entry(b"file")
+            .entry("file")
             .and_then(|entry| entry.create_symlink(b"../outside/file", never))
             .expect("created");
 
@@ -250,14 +255,14 @@ mod tests {
             "file",
         ] {
             let created = handle
-                .entry(path.as_bytes())
+                .entry(path)
                 .and_then(|entry| entry.create_file(0o644));
             assert!(created.is_err(), "{path}");
         }
         assert_eq!(std::fs::read_dir(&outside).expect("readable").count(), 0);
 
         handle
-            .entry(b"a/b/file")
+            .entry("a/b/file")
             .and_then(|entry| entry.create_file(0o644))
             .expect("created");
         assert!(inside.join("a/b/file").is_file());

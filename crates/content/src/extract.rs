@@ -160,7 +160,7 @@ impl<B: AsRef<[u8]>> Destination<'_, B> {
 
     fn place(&self, at: usize) -> io::Result<DirectoryEntry> {
         let path = self.path_from(Path::new(""), at);
-        self.root.entry(path.as_os_str().as_bytes())
+        self.root.entry(path)
     }
 
     fn path_from(&self, start: &Path, at: usize) -> PathBuf {

@@ -18,6 +18,8 @@
 //! harmless. Symlinks may lead anywhere, as in any directory: only programs follow them, with their
 //! own rights.
 
+use std::path::Path;
+
 use wire::limit::{MIB, PATH_SIZE_MAX};
 use wire::path::{NameError, check_name};
 use wire::{EntryKind, EntryTime, FileId, Hash, U16, U32, U64, Writer, bytes_text};
@@ -351,8 +353,11 @@ impl<B: AsRef<[u8]>> Tree<B> {
     }
 
     /// Returns the position of the entry with this relative path. Symlinks are not followed.
-    pub fn find_path(&self, path: &[u8]) -> Option<usize> {
+    pub fn find_path(&self, path: impl AsRef<Path>) -> Option<usize> {
         let mut names = path
+            .as_ref()
+            .as_os_str()
+            .as_encoded_bytes()
             .split(|byte| *byte == b'/')
             .filter(|name| !name.is_empty());
         names.try_fold(0, |at, name| self.find(self.entries().get(at)?, name))

@@ -501,7 +501,7 @@ fn write_results(
         let mut list = connection.result_list(&page);
         for result in page {
             let entry = &result.entry;
-            let path = Path::new(OsStr::from_bytes(&result.path));
+            let path = Path::new(OsStr::from_bytes(result.path.as_bytes()));
             let mut header = tar::Header::new_gnu();
             header.set_mode(entry.mode);
             header.set_mtime(entry.modified_ns / 1_000_000_000);

@@ -128,8 +128,8 @@ mod tests {
             real: path.into(),
         };
         let workspace = JobWorkspace {
-            project_dir: Some(b"/home/ann/work/p".to_vec()),
-            home: Some(b"/home/ann".to_vec()),
+            project_dir: Some("/home/ann/work/p".into()),
+            home: Some("/home/ann".into()),
             roots: vec![root("/home/ann"), root("/data"), root("/opt/tool")],
             ..JobWorkspace::default()
         };
@@ -155,10 +155,10 @@ mod tests {
     #[test]
     fn the_subject_of_a_listing_is_the_users_own_directory() {
         let workspace = JobWorkspace {
-            project_dir: Some(b"/scratch/lab/p".to_vec()),
+            project_dir: Some("/scratch/lab/p".into()),
             roots: vec![WorkspaceRoot {
-                path: b"/scratch".to_vec(),
-                real: b"/scratch".to_vec(),
+                path: "/scratch".into(),
+                real: "/scratch".into(),
             }],
             ..JobWorkspace::default()
         };

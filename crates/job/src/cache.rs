@@ -1,7 +1,6 @@
 //! Decides which parts of a workspace are in the keys of a cached job.
 
 use wire::job::JobSpec;
-use wire::path::as_path;
 use wire::workspace::{JobWorkspace, WorkspaceOrigin};
 
 use crate::path::is_in_tmp;
@@ -20,7 +19,7 @@ pub fn keyed_workspace(spec: &JobSpec) -> Option<JobWorkspace> {
     workspace.in_place.clear();
 
     workspace.roots.retain(|root| {
-        let is_private = is_in_tmp(as_path(&root.path)) && project.chunk_inputs.is_empty();
+        let is_private = is_in_tmp(&root.path) && project.chunk_inputs.is_empty();
         project.is_copy || root.path != root.real || is_private
     });
     Some(workspace)

@@ -4,8 +4,8 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use wire::job::{JobMount, MountKind, Project, ROOT_PATH};
-use wire::path::is_plain_absolute;
+use wire::job::{InputRole, MountKind, Project};
+use wire::path::{RelativePath, is_plain_absolute};
 
 /// The directories that a sandbox replaces with a private one, unless the job has `--host-tmp`.
 pub const TMP_DIRECTORIES: [&str; 2] = ["/tmp", "/var/tmp"];
@@ -45,7 +45,7 @@ impl FilePlace {
             .mounts
             .iter()
             .filter(|mount| mount.kind == MountKind::ProjectDir)
-            .map(JobMount::path);
+            .map(|mount| &*mount.path);
         match [submit_dir]
             .into_iter()
             .chain(aliases)
@@ -56,7 +56,7 @@ impl FilePlace {
         }
     }
 
-    /// Returns the path in the tree at `CHUNK_FILES_PATH`.
+    /// Returns the path in the tree at `InputRole::ChunkFiles`.
     pub fn key(&self) -> PathBuf {
         match self {
             Self::Inside(path) => Path::new("inside").join(path),
@@ -67,10 +67,10 @@ impl FilePlace {
     }
 
     /// Returns the path of an input that programs find at this place.
-    pub fn input_path(&self) -> Vec<u8> {
+    pub fn input_path(&self) -> RelativePath {
         match self {
-            Self::Inside(path) => path.as_os_str().as_bytes().to_vec(),
-            Self::Outside(path) => [ROOT_PATH, path.as_os_str().as_bytes()].concat(),
+            Self::Inside(path) => InputRole::File(path).path(),
+            Self::Outside(path) => InputRole::Mount(path).path(),
         }
     }
 }
@@ -150,8 +150,8 @@ mod tests {
 
     #[test]
     fn a_path_is_inside_the_project_dir_however_it_is_written() {
-        let alias = JobMount {
-            path: b"/link".to_vec(),
+        let alias = wire::job::JobMount {
+            path: "/link".into(),
             kind: MountKind::ProjectDir,
         };
         let project = Project {
@@ -163,6 +163,9 @@ mod tests {
             assert_eq!(locate(path), FilePlace::Inside("a/b".into()), "{path}");
         }
         assert_eq!(locate("../../../q"), FilePlace::Outside("/q".into()));
-        assert_eq!(locate("/home/pq").input_path(), b".zg/root/home/pq");
+        assert_eq!(
+            locate("/home/pq").input_path().as_bytes(),
+            b".zg/root/home/pq"
+        );
     }
 }

@@ -23,7 +23,7 @@ const SCRIPT: &str =
 pub fn self_test(worker: &str) -> JobSpec {
     let mut spec = JobSpec::of_command(["/bin/sh", "-c", SCRIPT]);
     spec.name = b"zg-doctor".to_vec();
-    spec.project.project_dir = Some(b"/tmp/zg-doctor".to_vec());
+    spec.project.project_dir = Some("/tmp/zg-doctor".into());
     spec.inputs.files = vec![Input {
         path: SELF_TEST_INPUT.into(),
         // The stored file may be of any length.

@@ -56,7 +56,7 @@ fn output_files_and_a_declared_shared_directory_need_a_lease_like_cwd() {
     with_stderr.spec.host.stderr = Some(b"/shared/err".to_vec());
     let mut with_directory = lasting(1);
     with_directory.spec.project.workspace = Some(JobWorkspace {
-        shared: vec![b"/shared".to_vec()],
+        shared: vec!["/shared".into()],
         ..JobWorkspace::default()
     });
 

@@ -107,7 +107,7 @@ pub fn download(
             count += page.len();
             if let Some(below) = &below {
                 for result in &mut page {
-                    result.path = [below, &b"/"[..], &result.path].concat();
+                    result.path = [below, &b"/"[..], result.path.as_bytes()].concat().into();
                 }
             }
             if options.merge {

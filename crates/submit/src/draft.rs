@@ -30,13 +30,15 @@ use client::{
 };
 use content::Source;
 use job::{ObjectList, without_dots};
+use wire::job::{InputRole, TablePart};
+use wire::path::RelativePath;
 use wire::{FileAddress, limit};
 
 use crate::environment::consent;
 use crate::local::program::Program;
 use crate::local::script;
 use crate::mode::{Caller, Mode, Submission, has_project_dir};
-use crate::resume::{self, FINGERPRINTS_PATH, Fingerprints};
+use crate::resume::{self, Fingerprints};
 use crate::select::{ObservedJob, Selection, select};
 use crate::surroundings::Here;
 use crate::url::Import;
@@ -296,7 +298,11 @@ impl<'a> DraftBuilder<'a> {
         }
         self.named.push(named);
 
-        if draft.spec.input_at(FINGERPRINTS_PATH).is_some() {
+        if draft
+            .spec
+            .input_with(InputRole::Table(TablePart::Fingerprints))
+            .is_some()
+        {
             return Ok(());
         }
         if compared.is_empty() && draft.spec.project.chunk_inputs.is_empty() {
@@ -311,7 +317,7 @@ impl<'a> DraftBuilder<'a> {
         let fingerprints = Fingerprints::find(job.rows, compared, &files, &self.objects)?;
 
         let (content, staged) = stage_reader(&fingerprints.encode()[..])?;
-        draft.add_input(staged, FINGERPRINTS_PATH.into());
+        draft.add_input(staged, InputRole::Table(TablePart::Fingerprints).path());
         self.tables.push((content, staged));
         Ok(())
     }
@@ -360,7 +366,7 @@ impl<'a> DraftBuilder<'a> {
     }
 
     /// The value of `input` that puts a file at its path.
-    fn input(&mut self, staged: Staged, path: Vec<u8>) -> Text {
+    fn input(&mut self, staged: Staged, path: RelativePath) -> Text {
         StoredSource {
             address: self.address(staged),
             path,

@@ -6,8 +6,7 @@
 use client::JobRequest;
 use client::report::{Failure, listed};
 use client::request::StoredSource;
-use wire::job::Project;
-use wire::workspace::LAYERS_PATH;
+use wire::job::{InputRole, Project};
 
 use crate::environment::Inheritance;
 use crate::surroundings::Surroundings;
@@ -74,7 +73,10 @@ pub(crate) fn has_project_dir(request: &JobRequest) -> bool {
         .input
         .iter()
         .filter_map(StoredSource::parse)
-        .any(|source| source.path.is_empty() || source.path.starts_with(LAYERS_PATH))
+        .any(|source| {
+            source.path.is_empty()
+                || matches!(InputRole::of(source.path.as_bytes()), InputRole::Layer(_))
+        })
 }
 
 /// True for a job that may run on the workers of strangers.

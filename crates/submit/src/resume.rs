@@ -23,7 +23,7 @@ use wire::record::{ChunkRecord, JobRecord};
 use wire::{ChunkState, ErrorCode, JobState};
 
 use crate::url::Import;
-pub use fingerprints::{FINGERPRINTS_PATH, Fingerprints, files_in_cells};
+pub use fingerprints::{Fingerprints, files_in_cells};
 use parents::Parents;
 
 /// The job that a new job resumes.

@@ -10,7 +10,6 @@ mod plain;
 mod workspace;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use client::JobRequest;
@@ -19,6 +18,7 @@ use client::request::Text;
 use content::PathPattern;
 use job::without_dots;
 use wire::job::{JobMount, MountKind, Project};
+use wire::path::RelativePath;
 
 use crate::environment::Environment;
 use crate::mode::Mode;
@@ -49,7 +49,7 @@ pub(crate) struct ObservedJob<'a> {
 /// Local files that become one stored tree or layer.
 pub(crate) struct SelectedTree {
     /// The tree's path among the job's inputs.
-    pub path: Vec<u8>,
+    pub path: RelativePath,
     /// The directory whose index has the hashes of the tree's files.
     pub root: PathBuf,
     pub set: FileSet,
@@ -173,7 +173,7 @@ impl JobFiles<'_> {
 
 fn mount(path: &Path, kind: MountKind) -> JobMount {
     JobMount {
-        path: path.as_os_str().as_bytes().to_vec(),
+        path: path.into(),
         kind,
     }
 }

@@ -21,6 +21,7 @@ use job::{
 use serde::Deserialize;
 use wire::job::TRANSFER_NAME;
 use wire::limit::NAME_SIZE_MAX;
+use wire::path::RelativePath;
 use wire::query::ListSecrets;
 use wire::{ChunkState, ErrorCode, FileAddress, JobId, OutputStream};
 
@@ -198,7 +199,7 @@ impl Transfers {
 
         let mut request = self.request(connection, "list", urls, &["list"])?;
         let text: String = urls.iter().flat_map(|url| [url, "\0"]).collect();
-        let stored = store_bytes(connection, text.as_bytes(), Vec::new())?;
+        let stored = store_bytes(connection, text.as_bytes(), Default::default())?;
         request.stdin = Some(stored.address.to_string().into());
 
         let lines = run(connection, notes, request, &what)?;
@@ -272,7 +273,7 @@ impl Transfers {
 fn store_bytes(
     connection: &mut Connection,
     bytes: &[u8],
-    path: Vec<u8>,
+    path: RelativePath,
 ) -> Result<StoredSource, Failure> {
     let (content, staged) = stage_reader(bytes)?;
     connection.store(content, &staged)?;
@@ -281,7 +282,7 @@ fn store_bytes(
             file: staged.file,
             piece: None,
         },
-        path,
+        path: path.into(),
         is_executable: false,
         modified_ns: None,
     })

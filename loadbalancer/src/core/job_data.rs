@@ -3,9 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use wire::job::{CHUNK_FILES_PATH, JobSpec, TABLE_PATH};
+use wire::job::{InputRole, JobSpec, LayerKind};
 use wire::limit::MIB;
-use wire::workspace::ROWS_LAYER_PATH;
 use wire::{ArraySpec, ChunkRange, FileId, JobId, NodeId, Record};
 
 use super::data_table::{DataKey, Numbering};
@@ -56,11 +55,13 @@ impl JobData {
                 .or(input.parts_length)
                 .unwrap_or(input.file_length);
             // A chunk reads only its own row of a stored table.
-            if bytes <= NEGLIGIBLE_BYTES || input.path.starts_with(TABLE_PATH) {
+            if bytes <= NEGLIGIBLE_BYTES || input.role().is_table() {
                 continue;
             }
 
-            if input.path == CHUNK_FILES_PATH || input.path == ROWS_LAYER_PATH {
+            if input.role() == InputRole::ChunkFiles
+                || input.role() == InputRole::Layer(LayerKind::Rows)
+            {
                 let key = DataKey::ChunkFiles {
                     tree: name_of_rows(spec).unwrap_or(file),
                     numbering,
@@ -132,11 +133,11 @@ impl JobData {
 /// A stable id for the files of a table's rows. Unlike the id of their tree, it does not change
 /// when one of the files changes. `None` if the job has no table.
 fn name_of_rows(spec: &JobSpec) -> Option<FileId> {
-    let mut name = spec
-        .command
-        .submit_dir
-        .clone()
-        .filter(|_| !spec.table.is_empty())?;
+    let submit_dir = spec.command.submit_dir.as_ref();
+    let mut name = submit_dir
+        .filter(|_| !spec.table.is_empty())?
+        .as_bytes()
+        .to_vec();
     name.extend(spec.table.to_record());
     name.extend(spec.project.chunk_inputs.iter().flat_map(|it| &it.path));
     Some(FileId::of(content::hash_bytes(&name)))

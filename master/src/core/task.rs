@@ -1,7 +1,7 @@
 //! Creates the job that runs a task: an array job with the task's image or program as input.
 
 use ledger::{Kind, SignedCommand};
-use wire::job::{IMAGE_PATH, Input, JobBody, JobPayment, JobSpec};
+use wire::job::{Input, InputRole, JobBody, JobPayment, JobSpec};
 use wire::{ArraySpec, FileId, FixedPart, Hash, JobId, NodeId, SubmitJob};
 
 use super::entry::run_task_frame;
@@ -41,7 +41,7 @@ pub(super) fn with_job(state: &State, command: &[u8], sender: NodeId) -> Option<
     spec.inputs.files.push(Input {
         hash,
         file_length: task.size,
-        path: IMAGE_PATH.to_vec(),
+        path: InputRole::Image.path(),
         executable: task.is_program,
         ..Input::default()
     });

@@ -3,20 +3,10 @@
 
 use std::path::Path;
 
-use crate::path::as_path;
+use super::role::InputRole;
+use crate::path::UserPath;
 use crate::workspace::JobWorkspace;
 
-/// Inputs below this path do not appear in the working directory.
-pub const RESERVED_PATH: &[u8] = b".zg/";
-pub const PROGRAM_PATH: &[u8] = b".zg/program";
-pub const STDIN_PATH: &[u8] = b".zg/stdin";
-pub const IMAGE_PATH: &[u8] = b".zg/image";
-/// The directory of the stored factors of the table.
-pub const TABLE_PATH: &[u8] = b".zg/table";
-/// The tree with the files of single chunks, each at its `job::FilePlace::key`.
-pub const CHUNK_FILES_PATH: &[u8] = b".zg/chunks";
-/// The content of a mount is the input whose path is this prefix followed by the mount's path.
-pub const ROOT_PATH: &[u8] = b".zg/root";
 /// The working directory of a job without a project directory.
 pub const WORK_DIRECTORY: &str = "/zg/work";
 
@@ -25,11 +15,11 @@ pub const WORK_DIRECTORY: &str = "/zg/work";
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Project {
     /// The absolute path at which `WORK_DIRECTORY` appears in a sandbox.
-    #[bilrost(tag(1), encoding(plainbytes))]
-    pub project_dir: Option<Vec<u8>>,
+    #[bilrost(1)]
+    pub project_dir: Option<UserPath>,
     #[bilrost(2)]
     pub mounts: Vec<JobMount>,
-    /// The files that each chunk gets from the workspace, or else from `CHUNK_FILES_PATH`.
+    /// The files that each chunk gets from the workspace, or else from `InputRole::ChunkFiles`.
     #[bilrost(3)]
     pub chunk_inputs: Vec<ChunkInput>,
     /// The file to run, instead of looking up the first argument. A relative path is among the
@@ -55,8 +45,8 @@ pub struct Project {
 /// A directory that programs see at an absolute path.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct JobMount {
-    #[bilrost(tag(1), encoding(plainbytes))]
-    pub path: Vec<u8>,
+    #[bilrost(1)]
+    pub path: UserPath,
     #[bilrost(2)]
     pub kind: MountKind,
 }
@@ -86,16 +76,16 @@ pub struct ChunkInput {
 /// The Python of the system from which a venv was made.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct SystemPython {
-    #[bilrost(tag(1), encoding(plainbytes))]
-    pub path: Vec<u8>,
+    #[bilrost(1)]
+    pub path: UserPath,
     /// Major and minor version, such as `3.11`.
     #[bilrost(2)]
     pub version: String,
 }
 
-impl JobMount {
-    pub fn path(&self) -> &Path {
-        as_path(&self.path)
+impl ChunkInput {
+    pub fn is_stdin(&self) -> bool {
+        self.to.as_deref().map(InputRole::of) == Some(InputRole::Stdin)
     }
 }
 
@@ -109,15 +99,12 @@ impl Project {
 
     /// Returns the working directory, relative to `WORK_DIRECTORY`.
     pub fn subdirectory(&self) -> &Path {
-        as_path(
-            self.workspace
-                .as_ref()
-                .map_or(&[], |workspace| &workspace.subdirectory),
-        )
+        let workspace = self.workspace.as_ref();
+        workspace.map_or(Path::new(""), |workspace| &workspace.subdirectory)
     }
 
     /// Returns the directories of the workspace that come from the worker's own file system.
-    pub fn shared_paths(&self) -> &[Vec<u8>] {
+    pub fn shared_paths(&self) -> &[UserPath] {
         self.workspace
             .as_ref()
             .map_or(&[], |workspace| &workspace.shared)
@@ -129,17 +116,13 @@ impl Project {
             .mounts
             .iter()
             .filter(|mount| mount.kind == MountKind::ProjectDir)
-            .map(JobMount::path);
-        self.project_dir
-            .as_deref()
-            .map(as_path)
-            .into_iter()
-            .chain(aliases)
+            .map(|mount| &*mount.path);
+        self.project_dir.as_deref().into_iter().chain(aliases)
     }
 
     /// Returns the path of a mount relative to the working directory, if it lies in there.
     pub fn inner_path<'a>(&self, mount: &'a JobMount) -> Option<&'a Path> {
-        self.in_project_dir(mount.path())
+        self.in_project_dir(&mount.path)
             .filter(|inner| !inner.is_empty())
     }
 

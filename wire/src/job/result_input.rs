@@ -3,11 +3,10 @@
 //! Only workers resolve them, when a chunk starts. So it makes no difference whether the other job
 //! had ended when this one was submitted.
 
+use super::role::{InputRole, TablePart};
 use super::table::{FactorRows, JobTable};
+use crate::path::RelativePath;
 use crate::{ArraySpec, FileId, JobId, ResultNaming};
-
-/// The directory of the stored factors that name the results of other jobs.
-const FACTORS_PATH: &[u8] = b".zg/table/results/";
 
 /// An input that consists of another job's results. The results only have to exist once a chunk
 /// that uses them starts.
@@ -60,12 +59,8 @@ pub struct ResultTable {
 }
 
 impl ResultTable {
-    pub fn input_path(file: FileId) -> Vec<u8> {
-        [FACTORS_PATH, file.to_string().as_bytes()].concat()
-    }
-
-    pub fn is_input_path(path: &[u8]) -> bool {
-        path.starts_with(FACTORS_PATH)
+    pub fn input_path(file: FileId) -> RelativePath {
+        InputRole::Table(TablePart::FactorOfResults(file)).path()
     }
 
     /// Returns the positions of the stored factors in the table.

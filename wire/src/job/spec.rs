@@ -1,13 +1,16 @@
 //! The spec of a job: all the options that its owner has requested, grouped by subject.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use super::cache::JobCache;
 use super::environment::{EncryptedVariables, Inherited, PlainVariables, Variables};
-use super::project::{Project, STDIN_PATH};
+use super::project::{ChunkInput, Project};
 use super::result_input::ResultInput;
+use super::role::{InputRole, TablePart};
 use super::table::JobTable;
 use crate::file_systems::ComputerName;
+use crate::path::{RelativePath, UserPath};
 use crate::resources::NamedAmounts;
 use crate::stream::ClientStdin;
 use crate::{
@@ -18,8 +21,6 @@ use crate::{
 /// The first argument of a *transfer*: a job that lists, fetches or writes objects. Its program is
 /// a part of the worker.
 pub const TRANSFER_NAME: &[u8] = b":transfer";
-/// The input with the `job::ObjectList` of the URLs that single chunks get.
-pub const OBJECTS_PATH: &[u8] = b".zg/table/objects";
 
 /// Everything about a job except the bytes of its program and the uuids of its inputs.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
@@ -141,11 +142,16 @@ impl JobSpec {
     }
 
     /// Returns the position in `inputs.files` of the input with this path.
-    pub fn input_at(&self, path: &[u8]) -> Option<usize> {
+    pub fn input_at(&self, path: &RelativePath) -> Option<usize> {
         self.inputs
             .files
             .iter()
-            .position(|input| input.path == path)
+            .position(|input| input.path == *path)
+    }
+
+    /// Returns the position of the input with this role.
+    pub fn input_with(&self, role: InputRole<'_>) -> Option<usize> {
+        self.input_at(&role.path())
     }
 
     pub fn is_transfer(&self) -> bool {
@@ -157,7 +163,8 @@ impl JobSpec {
 
     /// Returns true if single chunks get objects from outside the cluster.
     pub fn has_objects(&self) -> bool {
-        self.input_at(OBJECTS_PATH).is_some()
+        self.input_with(InputRole::Table(TablePart::Objects))
+            .is_some()
     }
 
     /// Returns the jobs whose results this job needs until it has ended.
@@ -177,7 +184,7 @@ impl JobSpec {
     /// Returns true if the standard input of the programs is a stored file.
     pub fn has_stored_stdin(&self) -> bool {
         let mut own = self.project.chunk_inputs.iter();
-        self.inputs.stdin.is_some() || own.any(|it| it.to.as_deref() == Some(STDIN_PATH))
+        self.inputs.stdin.is_some() || own.any(ChunkInput::is_stdin)
     }
 
     /// See `Invocation::is_of_slurm`.
@@ -223,8 +230,8 @@ pub struct Invocation {
     #[bilrost(tag(4), encoding(plainbytes))]
     pub replace: Option<Vec<u8>>,
     /// Directory in which `zg submit` was called.
-    #[bilrost(tag(5), encoding(plainbytes))]
-    pub submit_dir: Option<Vec<u8>>,
+    #[bilrost(5)]
+    pub submit_dir: Option<UserPath>,
     /// Run no program: each chunk succeeds as soon as it could start.
     #[bilrost(6)]
     pub is_noop: bool,
@@ -304,8 +311,8 @@ pub struct Input {
     pub piece: Option<(u64, u64)>,
     /// Relative path under `$ZG_INPUT_DIR`. A tree with an empty path is that directory itself; any
     /// other input replaces what this tree has at its path.
-    #[bilrost(tag(4), encoding(plainbytes))]
-    pub path: Vec<u8>,
+    #[bilrost(4)]
+    pub path: RelativePath,
     #[bilrost(5)]
     pub executable: bool,
     /// True if the file is a tree. The program finds its contents under `path`.
@@ -321,10 +328,21 @@ pub struct Input {
     pub parts_length: Option<u64>,
 }
 
+impl Invocation {
+    /// The directory that the relative paths of rows start in.
+    pub fn base_dir(&self) -> &Path {
+        self.submit_dir.as_deref().unwrap_or(Path::new("/"))
+    }
+}
+
 impl Input {
+    pub fn role(&self) -> InputRole<'_> {
+        InputRole::of(self.path.as_bytes())
+    }
+
     /// Returns true for a layer of the job's workspace.
     pub fn is_layer(&self) -> bool {
-        self.path.starts_with(crate::workspace::LAYERS_PATH)
+        matches!(self.role(), InputRole::Layer(_))
     }
 }
 

@@ -5,7 +5,8 @@
 //! small however many rows there are: ranges are not written out, and a long list is a stored file
 //! that is read by range.
 
-use super::project::TABLE_PATH;
+use super::role::{InputRole, TablePart};
+use crate::path::RelativePath;
 
 /// All combinations of the rows of its factors. The last factor changes fastest. Without factors, a
 /// job has no table.
@@ -87,8 +88,8 @@ impl JobTable {
 
 impl TableFactor {
     /// Returns the input path of the stored factor at this position.
-    pub fn input_path(position: usize) -> Vec<u8> {
-        [TABLE_PATH, b"/", position.to_string().as_bytes()].concat()
+    pub fn input_path(position: usize) -> RelativePath {
+        InputRole::Table(TablePart::Factor(position)).path()
     }
 
     /// Returns the number of rows, up to `u64::MAX`.

@@ -50,6 +50,8 @@ use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, openat
 use rustix::io::Errno;
 use sandbox::directory_state::remove_program_attributes;
 use sandbox::remove_overlay;
+use wire::job::InputRole;
+use wire::path::RelativePath;
 use wire::{JobId, OutputStream};
 
 use crate::ShellError;
@@ -254,18 +256,18 @@ fn remove_workspaces(scratch: &Path) {
 /// Returns the path of an input relative to `Chunk::job_files`. Inputs appear in the working
 /// directory, except for the ones that the client has put below `.zg`, such as standard input and
 /// software.
-pub(crate) fn place_of(path: &[u8]) -> Vec<u8> {
-    match path {
-        [] => WORK_PLACE.to_vec(),
-        _ if path.starts_with(wire::job::RESERVED_PATH) => path.to_vec(),
-        _ => [WORK_PLACE, b"/", path].concat(),
+pub(crate) fn place_of(path: &[u8]) -> RelativePath {
+    match InputRole::of(path) {
+        InputRole::File(inner) if inner.is_empty() => WORK_PLACE.into(),
+        InputRole::File(_) => [WORK_PLACE.as_bytes(), path].join(&b'/').into(),
+        _ => path.into(),
     }
 }
 
 /// The working directory, relative to `Chunk::job_files`.
-pub(crate) const WORK_PLACE: &[u8] = b"zg/work";
+pub(crate) const WORK_PLACE: &str = "zg/work";
 /// The rest of the workspace, relative to `Chunk::job_files`.
-pub(crate) const WORKSPACE_PLACE: &[u8] = b"zg/view";
+pub(crate) const WORKSPACE_PLACE: &str = "zg/view";
 
 /// Maximum number of directory entries visited to estimate the size of a tree. A tree with more is
 /// large anyway.

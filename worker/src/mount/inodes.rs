@@ -260,7 +260,10 @@ impl InodeTable {
                     return None;
                 };
                 let entries = inodes.tree.tree.entries();
-                let at = inodes.tree.tree.find_path(&listing.name(chunk))?;
+                let at = inodes
+                    .tree
+                    .tree
+                    .find_path(wire::path::as_path(&listing.name(chunk)))?;
                 Some(Target::TreeEntry(inodes, &entries[at]))
             }
             Inode::InWorkspace { job, layer, count } => {

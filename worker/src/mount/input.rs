@@ -5,8 +5,8 @@ pub(crate) mod neighbours;
 use content::WantedRange;
 use content::tree::{Entry, PACKED_SIZE_MAX, TreeError};
 use parking_lot::Mutex;
+use wire::job::{InputRole, LayerKind};
 use wire::limit::BLOCK_SIZE;
-use wire::workspace::{ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
 use wire::{EntryKind, EntryTime, FileId, Hash};
 
 use crate::plan::workspace::TreeBytes;
@@ -80,14 +80,11 @@ pub enum LayerRole {
 }
 
 impl LayerRole {
-    /// The role of the input with this path.
-    pub fn of(path: &[u8]) -> Self {
-        if path.starts_with(SOFTWARE_LAYER_PATH) {
-            Self::Environment
-        } else if path == ROWS_LAYER_PATH {
-            Self::Rows
-        } else {
-            Self::Other
+    pub fn of(role: InputRole<'_>) -> Self {
+        match role {
+            InputRole::Layer(LayerKind::Software(_)) => Self::Environment,
+            InputRole::Layer(LayerKind::Rows) => Self::Rows,
+            _ => Self::Other,
         }
     }
 }

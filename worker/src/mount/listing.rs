@@ -13,10 +13,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use content::segment::Segment;
 use content::{Expected, Hasher, PlacedResult, compose_tree};
 use parking_lot::Mutex;
+use wire::job::OutputRole;
 use wire::limit::BLOCK_SIZE;
 use wire::record::{ChunkRecord, SegmentRecord};
 use wire::result::{Bundle, ContentsFile, OutputEntry, OutputIndex};
-use wire::workspace::{OUTSIDE_RESULTS, is_outside_result};
 use wire::{ArraySpec, ChunkRange, EntryKind, FileAddress, FileId, Hash, JobId};
 
 use super::fetcher::{InputError, PARALLEL_READS_MAX, StoredReader};
@@ -271,11 +271,12 @@ pub enum OutputScope {
 
 impl OutputScope {
     fn includes(self, entry: &OutputEntry) -> bool {
+        let role = OutputRole::of(&entry.name);
         let is_file_elsewhere =
-            entry.kind == wire::EntryKind::File && entry.name.starts_with(OUTSIDE_RESULTS);
+            entry.kind == wire::EntryKind::File && matches!(role, OutputRole::Outside(_));
         match self {
-            Self::Inside => !is_outside_result(&entry.name) && entry.name != b".zg",
-            Self::AllFiles => !is_outside_result(&entry.name) || is_file_elsewhere,
+            Self::Inside => role.is_file() && entry.name != b".zg",
+            Self::AllFiles => role.is_file() || is_file_elsewhere,
             Self::All => true,
         }
     }

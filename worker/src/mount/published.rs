@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use wire::EntryTime;
+use wire::path::RelativePath;
 
 use super::input::{Content, InputTree};
 use super::listing::Listing;
@@ -13,7 +14,7 @@ use super::workspace::MountedWorkspace;
 #[derive(Clone, Debug)]
 pub struct PublishedInput {
     /// Relative path, whose components `wire` has checked.
-    pub path: Vec<u8>,
+    pub path: RelativePath,
     pub kind: InputKind,
 }
 

@@ -166,7 +166,7 @@ impl Chunk {
         Some(if self.plan.isolation.is_confined() {
             Path::new(SLOT).join("in")
         } else {
-            self.own_files(directory).join(as_path(WORK_PLACE))
+            self.own_files(directory).join(Path::new(WORK_PLACE))
         })
     }
 
@@ -239,6 +239,6 @@ impl Chunk {
         let path = self.values().with_placeholders(pattern);
         // A relative path is relative to the directory that the job was submitted from.
         let submit_dir = self.job.spec.command.submit_dir.as_deref();
-        as_path(submit_dir.unwrap_or_default()).join(as_path(&path))
+        submit_dir.unwrap_or(Path::new("")).join(as_path(&path))
     }
 }

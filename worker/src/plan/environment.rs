@@ -33,7 +33,7 @@ pub(super) fn variables(planner: &Planner<'_>) -> Vec<OsString> {
     }
     for mount in spec.project.mounts.iter().rev() {
         if mount.kind == MountKind::Prefix {
-            variables.search_first(&planner.adjust_path(&mount.path().join("bin")));
+            variables.search_first(&planner.adjust_path(&mount.path.join("bin")));
         }
     }
 
@@ -175,7 +175,7 @@ fn set_run_variables(planner: &Planner<'_>, variables: &mut Environment) {
     );
     variables.set(b"ZG_MEM", chunk.memory.unwrap_or(0).to_string().as_bytes());
     variables.set(b"ZG_NODE_ID", planner.host.node.as_bytes());
-    variables.set(b"ZG_SUBMIT_DIR", submit_dir.unwrap_or_default());
+    variables.set_path("ZG_SUBMIT_DIR", submit_dir.unwrap_or(Path::new("")));
     // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
     variables.set_path("PWD", &planner.directory);
 }

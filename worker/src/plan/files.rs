@@ -13,7 +13,6 @@ use sandbox::{
     RunFiles, SLOT, Source, WORKSPACE, WorkingDirectory, WorkspaceAreas,
 };
 use wire::job::JobSpec;
-use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 
 use super::job::WorkLayer;
@@ -191,7 +190,7 @@ fn areas_of(planner: &Planner<'_>, workspace: &JobWorkspace) -> WorkspaceAreas {
         hidden: workspace
             .hidden
             .iter()
-            .map(|path| as_path(path).to_owned())
+            .map(|path| path.to_path_buf())
             .collect(),
         homes: homes.cloned().collect(),
     }

@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use job::{TemplateNames, WriteOrder};
 use sandbox::SLOT;
 use wire::SandboxLevel;
-use wire::job::{JobSpec, RESERVED_PATH};
-use wire::path::as_path;
-use wire::workspace::{JobWorkspace, ROWS_LAYER_PATH};
+use wire::job::{InputRole, JobSpec, LayerKind};
+use wire::workspace::JobWorkspace;
 
 use super::files::{Layout, layout_of};
 use super::host::Host;
@@ -201,7 +200,7 @@ impl JobPlan {
             traces_machine: spec.cache.is_some() && !job.is_foreign && is_whole,
             is_project_only: has_image,
             project_place,
-            original_project_dir: original.map(|path| as_path(path).to_owned()),
+            original_project_dir: original.map(|path| path.to_owned()),
             work_place,
         }
     }
@@ -265,14 +264,15 @@ fn place_in_mount(workspace: &JobWorkspace, has_image: bool) -> Option<Workspace
         (WORKSPACE_PLACE, Path::new("/"))
     };
     Some(WorkspacePlace {
-        place: as_path(place).to_owned(),
+        place: place.into(),
         path: path.to_owned(),
     })
 }
 
 fn has_chunk_inputs(spec: &JobSpec, layout: &dyn Layout, is_mounted: bool) -> bool {
     let mut files = spec.inputs.files.iter();
-    let has_own_rows = !layout.keeps_paths() && files.any(|it| it.path == ROWS_LAYER_PATH);
+    let has_own_rows =
+        !layout.keeps_paths() && files.any(|it| it.role() == InputRole::Layer(LayerKind::Rows));
     let has_all_rows = spec.project.workspace.is_some() && !has_own_rows;
 
     let mut results = spec.inputs.results.iter();
@@ -292,7 +292,7 @@ fn shows_inputs(job: &JobDetails) -> bool {
             .inputs
             .files
             .get(position)
-            .is_some_and(|input| input.path.starts_with(RESERVED_PATH));
+            .is_some_and(|input| !input.role().is_file());
         !is_reserved && ![spec.inputs.program, spec.inputs.image].contains(&Some(position as u32))
     };
 

@@ -9,7 +9,6 @@ use live::{Layout, Route};
 use sandbox::{
     ATTACH_DESCRIPTOR, LiveOrder, LivePoint, Mount, SLOT, Source, WORKER_NAME, WORKSPACE,
 };
-use wire::path::as_path;
 use wire::stream::ClientStdin;
 
 use super::command::Command;
@@ -69,10 +68,10 @@ fn exceptions(planner: &Planner<'_>) -> Vec<(PathBuf, Route)> {
     let mut exceptions = Vec::new();
     if let Some(workspace) = &planner.spec.project.workspace {
         for path in &workspace.environments {
-            exceptions.push((place_in_workspace(as_path(path)), Route::Private));
+            exceptions.push((place_in_workspace(path), Route::Private));
         }
         for path in &workspace.inputs {
-            exceptions.push((place_in_workspace(as_path(path)), Route::ReadOnly));
+            exceptions.push((place_in_workspace(path), Route::ReadOnly));
         }
     }
     exceptions

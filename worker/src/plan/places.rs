@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use sandbox::WORKSPACE;
 use wire::job::Project;
-use wire::path::{as_path, is_within};
+use wire::path::is_within;
 use wire::workspace::JobWorkspace;
 
 /// The project directory of a job without an image, relative to `/zg`.
@@ -31,14 +31,14 @@ pub(super) fn in_subdirectory(project: &Project, project_dir: &Path) -> PathBuf 
 /// The project directory, and the roots that are not aliases.
 pub(crate) fn own_roots(workspace: &JobWorkspace) -> impl Iterator<Item = &Path> {
     let roots = workspace.roots.iter().filter(|root| root.path == root.real);
-    let roots = roots.map(|root| as_path(&root.real));
+    let roots = roots.map(|root| &*root.real);
     roots.chain(workspace.project_dir())
 }
 
 /// The directories that come from the worker's own file system. The project directory never does.
 pub(crate) fn in_place_directories(workspace: &JobWorkspace) -> impl Iterator<Item = &Path> {
     let paths = workspace.shared.iter().chain(&workspace.in_place);
-    let paths = paths.map(|path| as_path(path));
+    let paths = paths.map(|path| &**path);
     paths.filter(|path| Some(*path) != workspace.project_dir())
 }
 

@@ -80,26 +80,21 @@ impl SlotNeeds {
 
 /// See `SlotNeeds::places`.
 fn places(chunk: &Chunk, machine: Option<&MachineLayout>) -> Option<Hash> {
-    let spec = &chunk.job.spec;
-    let mounts = spec.project.mounts.iter().map(|mount| &mount.path[..]);
-    let roots = spec
-        .project
-        .workspace
-        .iter()
-        .flat_map(|workspace| &workspace.roots);
-    let in_place = spec.project.workspace.iter().flat_map(in_place_directories);
+    let project = &chunk.job.spec.project;
+    let mut paths = Vec::from_iter(project.project_dir.as_deref());
+    paths.extend(project.mounts.iter().map(|mount| &*mount.path));
+    if let Some(workspace) = &project.workspace {
+        paths.extend(workspace.roots.iter().map(|root| &*root.path));
+        paths.extend(in_place_directories(workspace));
+    }
+
+    let mut parts = Vec::from_iter(paths.iter().map(|path| path.as_os_str().as_bytes()));
     // A sandbox has the top-level directories that the machine had when it was made.
-    let top_level = machine.map(|layout| layout.root_stamp);
-    let paths: Vec<&[u8]> = spec
-        .project
-        .project_dir
-        .as_deref()
-        .into_iter()
-        .chain(mounts)
-        .chain(roots.map(|root| &root.path[..]))
-        .chain(in_place.map(|path| path.as_os_str().as_bytes()))
-        .chain(top_level.iter().map(|stamp| &stamp.0[..]))
-        .collect();
-    let flags = [spec.host.host_tmp, chunk.plan.layout.keeps_paths()].map(u8::from);
-    (!paths.is_empty()).then(|| content::hash_bytes(&[&paths.join(&0)[..], &flags].concat()))
+    parts.extend(machine.map(|layout| &layout.root_stamp.0[..]));
+    let flags = [
+        chunk.job.spec.host.host_tmp,
+        chunk.plan.layout.keeps_paths(),
+    ]
+    .map(u8::from);
+    (!parts.is_empty()).then(|| content::hash_bytes(&[&parts.join(&0)[..], &flags].concat()))
 }

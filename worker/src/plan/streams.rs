@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use sandbox::{Connected, StandardStreams};
 use wire::OutputStream;
-use wire::job::STDIN_PATH;
-use wire::path::as_path;
+use wire::job::InputRole;
 use wire::stream::ClientStdin;
 
 use super::planner::Planner;
@@ -48,13 +47,16 @@ fn input_for_stdin(planner: &Planner<'_>) -> Option<(PathBuf, PathBuf)> {
     } = planner;
 
     let mut own = spec.project.chunk_inputs.iter();
-    if own.any(|input| input.to.as_deref() == Some(STDIN_PATH)) {
-        return Some((chunk.own_files(&host.directory), as_path(STDIN_PATH).into()));
+    if own.any(wire::job::ChunkInput::is_stdin) {
+        return Some((
+            chunk.own_files(&host.directory),
+            InputRole::Stdin.path().to_path_buf(),
+        ));
     }
 
     let input = spec.inputs.files.get(spec.inputs.stdin? as usize)?;
     Some((
         chunk.job_files(&host.directory),
-        as_path(&place_of(&input.path)).into(),
+        place_of(input.path.as_bytes()).to_path_buf(),
     ))
 }

@@ -13,7 +13,7 @@ use sandbox::{
     BackendOrder, Credentials, Mount, Outputs, Source, WorkingDirectory, WorkspaceAreas, Writes,
 };
 use wire::gang::{GangStart, MemberAddress};
-use wire::job::{ChunkInput, Input, JobCache, JobMount, JobSpec, MountKind, STDIN_PATH};
+use wire::job::{ChunkInput, Input, JobCache, JobMount, JobSpec, MountKind};
 use wire::stream::ClientStdin;
 use wire::workspace::{JobWorkspace, WorkspaceRoot};
 use wire::{ArraySpec, FileId, Hash, JobId, SandboxLevel};
@@ -639,7 +639,10 @@ fn rows_and_their_files() {
 
     assert_snapshot!(compared([
         ("mounted", job(None)),
-        ("copy mode, as stdin", job(Some(STDIN_PATH)).in_copy_mode()),
+        (
+            "copy mode, as stdin",
+            job(Some(b".zg/stdin")).in_copy_mode()
+        ),
     ]));
 }
 

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use content::workspace::{LayerEntry, NodeContent, Workspace, WorkspaceNode};
-use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 
 /// The bytes of a stored tree, in memory or memory-mapped.
@@ -30,7 +29,7 @@ impl fmt::Debug for TreeBytes {
 pub(crate) struct StoredWorkspace<'a> {
     pub(crate) spec: &'a JobWorkspace,
     pub(crate) layers: &'a Workspace<TreeBytes>,
-    /// The position of the layer at `ROWS_LAYER_PATH`.
+    /// The position of the layer at `LayerKind::Rows`.
     pub(crate) rows_layer: Option<usize>,
 }
 
@@ -38,9 +37,8 @@ impl StoredWorkspace<'_> {
     /// Follows the symlinks and the aliases of roots in a path.
     pub(crate) fn resolve(self, path: &Path) -> PathBuf {
         let roots = self.spec.roots.iter().filter(|root| root.path != root.real);
-        let aliases: BTreeMap<&Path, &Path> = roots
-            .map(|root| (as_path(&root.path), as_path(&root.real)))
-            .collect();
+        let aliases: BTreeMap<&Path, &Path> =
+            roots.map(|root| (&*root.path, &*root.real)).collect();
         self.layers.resolve(path, &aliases)
     }
 

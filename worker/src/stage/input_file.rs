@@ -1,12 +1,12 @@
 //! An input file or tree, with the path at which programs find it. Every source returns these.
 
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use content::tree::Tree;
 use content::{Wanted, WantedRange, hash_bytes};
 use wire::job::Input;
+use wire::path::RelativePath;
 use wire::{EntryKind, EntryTime, FileAddress, FileId, Hash};
 
 use crate::core::JobDetails;
@@ -21,7 +21,7 @@ pub(crate) struct InputFile {
     /// Length of the whole file, if the job specifies it.
     pub(crate) file_length: Option<u64>,
     /// Path relative to `Chunk::job_files`.
-    pub(crate) path: Vec<u8>,
+    pub(crate) path: RelativePath,
     /// Permission bits of a file.
     pub(crate) mode: u32,
     /// The file's modification time; `None` = `StagedJob::modified`.
@@ -37,7 +37,7 @@ pub(crate) struct InputFile {
 
 impl InputFile {
     /// A file of which only the address is known.
-    pub(crate) fn new(address: FileAddress, path: Vec<u8>) -> Self {
+    pub(crate) fn new(address: FileAddress, path: RelativePath) -> Self {
         Self {
             address,
             hash: None,
@@ -60,7 +60,7 @@ impl InputFile {
     }
 
     /// A tree that exists only in memory.
-    pub(crate) fn of_tree(bytes: Vec<u8>, path: Vec<u8>) -> Self {
+    pub(crate) fn of_tree(bytes: Vec<u8>, path: RelativePath) -> Self {
         let file = FileId::of(hash_bytes(&bytes));
         Self {
             is_tree: true,
@@ -71,7 +71,7 @@ impl InputFile {
 
     /// A whole file that exists only in the cache, which serves it only to callers that know its
     /// hash.
-    pub(crate) fn of_cached(hash: Hash, length: u64, path: Vec<u8>) -> Self {
+    pub(crate) fn of_cached(hash: Hash, length: u64, path: RelativePath) -> Self {
         let file = FileId::of(hash);
         Self {
             hash: Some(hash),
@@ -113,7 +113,7 @@ pub(crate) fn stored_input(job: &JobDetails, position: usize) -> InputFile {
             hash: (!input.hash.is_nil()).then_some(input.hash),
             // The length is valid only if the client also supplied the hash.
             file_length: (!input.hash.is_nil()).then_some(input.file_length),
-            path: place_of(&input.path),
+            path: place_of(input.path.as_bytes()),
             mode: if input.executable { 0o755 } else { 0o644 },
             modified: input.modified_ns.map(EntryTime::of_nanoseconds),
             is_tree: input.is_tree,
@@ -136,7 +136,7 @@ pub(crate) fn stored_input(job: &JobDetails, position: usize) -> InputFile {
 pub(crate) fn part_of(
     tree: &Tree<impl AsRef<[u8]>>,
     at: usize,
-    path: Vec<u8>,
+    path: RelativePath,
 ) -> Option<InputFile> {
     let entry = &tree.entries()[at];
     match entry.kind() {
@@ -171,8 +171,8 @@ pub(crate) fn part_of(
 }
 
 /// The path of an input at this place, which is relative to `/zg`.
-pub(crate) fn input_path(place: &Path) -> Vec<u8> {
-    [b"zg/", place.as_os_str().as_bytes()].concat()
+pub(crate) fn input_path(place: &Path) -> RelativePath {
+    Path::new("zg").join(place).into()
 }
 
 /// The stored file at a position of the job's inputs, such as that of its program or its image.

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use job::is_system_software;
 use wire::job::{JobSpec, SystemPython};
-use wire::path::as_path;
 
 use crate::plan::job::JobPlan;
 
@@ -44,7 +43,7 @@ pub(super) fn check(spec: &JobSpec, plan: &JobPlan) -> Result<(), Unfit> {
 }
 
 fn check_python(python: &SystemPython) -> Result<(), Unfit> {
-    let path = as_path(&python.path);
+    let path = &python.path;
     let needed = &python.version;
     let found = match path.canonicalize() {
         Ok(real) if has_version(&real, needed) => return Ok(()),

@@ -11,7 +11,6 @@ use job::store::STORES_VARIABLE;
 use node::remove::remove_tree;
 use parking_lot::Mutex;
 use sandbox::SharedInputs;
-use wire::path::as_path;
 use wire::{EntryTime, JobId};
 
 use super::chunk_run::ChunkRun;
@@ -289,10 +288,7 @@ impl Stager {
 
         if run.plan.has_chunk_inputs {
             let layout = self.chunk_layout(&run, files)?;
-            run.own_paths = layout
-                .in_slot()
-                .map(|(path, _)| as_path(path).to_owned())
-                .collect();
+            run.own_paths = layout.in_slot().map(|(path, _)| path).collect();
             run.own_copy_size = self.copy_size(&layout, &run.plan)?;
 
             let shown = self.show(&run.job, layout, &run.staged, &run.plan, run.inputs)?;
@@ -374,9 +370,7 @@ impl Stager {
         id: JobId,
     ) -> Result<ShownInputs, InputError> {
         // An input replaces whatever the inputs of its ancestor directories have at its path.
-        layout
-            .files
-            .sort_by_key(|input| input.path.iter().filter(|byte| **byte == b'/').count());
+        layout.files.sort_by_key(|input| input.path.iter().count());
         for input in &mut layout.files {
             input.modified.get_or_insert(staged.modified);
         }

@@ -45,7 +45,7 @@ impl Mounted {
             Input {
                 hash,
                 file_length: bytes.len() as u64,
-                path: path.to_vec(),
+                path: path.into(),
                 ..Input::default()
             },
         )

@@ -70,7 +70,7 @@ impl Client<'_> {
             ]);
             draft.spec.inputs.files = vec![Input {
                 file_length: content.len() as u64,
-                path: b"in".to_vec(),
+                path: "in".into(),
                 ..Input::default()
             }];
             draft.inputs = vec![file];

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::FileId;
-use wire::job::{CHUNK_FILES_PATH, Input, ROOT_PATH, STDIN_PATH, TABLE_PATH};
+use wire::job::{Input, InputRole};
+use wire::path::RelativePath;
 
 use crate::escape::printable;
 use crate::report::Failure;
@@ -36,12 +37,10 @@ pub fn changed_input(
     earlier: &JobDraft,
     new: &JobDraft,
 ) -> Result<Option<String>, Failure> {
-    let inputs = |draft: &JobDraft| -> BTreeMap<Vec<u8>, (FileId, Input)> {
+    let inputs = |draft: &JobDraft| -> BTreeMap<RelativePath, (FileId, Input)> {
         let all = draft.inputs.iter().zip(&draft.spec.inputs.files);
         let shared = all.filter(|(_, input)| {
-            input.path != CHUNK_FILES_PATH
-                && !input.is_layer()
-                && !input.path.starts_with(TABLE_PATH)
+            input.role() != InputRole::ChunkFiles && !input.is_layer() && !input.role().is_table()
         });
         shared
             .map(|(file, it)| {
@@ -66,7 +65,11 @@ pub fn changed_input(
         .chain(now.keys())
         .filter(|path| before.get(*path) != now.get(*path))
     {
-        let shown = path.strip_prefix(ROOT_PATH).unwrap_or(path);
+        let role = InputRole::of(path.as_bytes());
+        let shown = match role {
+            InputRole::Mount(path) => path.as_os_str().as_encoded_bytes(),
+            _ => path.as_bytes(),
+        };
         let [old, tree] =
             [earlier, new].map(|draft| unless_gone(connection.input_tree(draft, path)));
         let changed = match old?.flatten().zip(tree?.flatten()) {
@@ -77,7 +80,7 @@ pub fn changed_input(
             )
             .map(printable),
             None if path.is_empty() => Some("the project directory".into()),
-            None if path == STDIN_PATH => Some("standard input".into()),
+            None if role == InputRole::Stdin => Some("standard input".into()),
             None => Some(printable(shown.strip_prefix(b".zg/").unwrap_or(shown))),
         };
         if changed.is_some() {

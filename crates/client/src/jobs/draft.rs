@@ -1,13 +1,10 @@
 //! A job that has not been submitted: its spec, its program and its input files.
 
-use wire::job::{JobBody, JobSpec};
-use wire::workspace::{JobWorkspace, LISTING_LAYER_PATH};
+use wire::job::{InputRole, JobBody, JobSpec, LayerKind};
+use wire::workspace::JobWorkspace;
 use wire::{FileId, FixedPart, JobId, NodeId, SubmitJob, limit};
 
 use crate::{ClientError, Staged};
-
-/// The workspace layer with the files that earlier jobs have requested.
-pub const HINTS_LAYER_PATH: &[u8] = b".zg/view/asked";
 
 /// A job that has not been submitted.
 #[derive(Debug, Clone)]
@@ -70,14 +67,14 @@ impl JobDraft {
         };
 
         // These two layers are the last inputs. The hints layer may be missing.
-        for path in [LISTING_LAYER_PATH, HINTS_LAYER_PATH] {
-            if let Some(own) = self.spec.input_at(path) {
+        for kind in [LayerKind::Listing, LayerKind::Hints] {
+            if let Some(own) = self.spec.input_with(InputRole::Layer(kind)) {
                 self.inputs.remove(own);
                 self.spec.inputs.files.remove(own);
             }
         }
-        for path in [HINTS_LAYER_PATH, LISTING_LAYER_PATH] {
-            if let Some(at) = first.spec.input_at(path) {
+        for kind in [LayerKind::Hints, LayerKind::Listing] {
+            if let Some(at) = first.spec.input_with(InputRole::Layer(kind)) {
                 self.inputs.push(first.inputs[at]);
                 let input = first.spec.inputs.files[at].clone();
                 self.spec.inputs.files.push(input);

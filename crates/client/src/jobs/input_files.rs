@@ -8,7 +8,7 @@ use content::reads::BYTECODE_DIRECTORY;
 use content::tree::{Entry, EntryState, Tree};
 use content::workspace::{NodeContent, Workspace};
 use job::{ChunkValues, FilePlace, PlaceholderValues};
-use wire::job::{CHUNK_FILES_PATH, ChunkInput, JobSpec};
+use wire::job::{ChunkInput, InputRole, JobSpec, OutputRole};
 use wire::path::as_path;
 use wire::query::RequestFiles;
 use wire::record::JobRecord;
@@ -69,18 +69,18 @@ impl SentFiles {
             }
         }
 
-        let mut tree_named = |path| spec.input_at(path).map_or(Ok(None), &mut tree_at);
+        let mut tree_named = |role| spec.input_with(role).map_or(Ok(None), &mut tree_at);
         Ok(Self {
             spec: spec.clone(),
             table,
             workspace,
-            project_dir: tree_named(b"")?,
-            chunk_files: tree_named(CHUNK_FILES_PATH)?,
+            project_dir: tree_named(InputRole::File(Path::new("")))?,
+            chunk_files: tree_named(InputRole::ChunkFiles)?,
         })
     }
 
     fn submit_dir(&self) -> &Path {
-        as_path(self.spec.command.submit_dir.as_deref().unwrap_or(b"/"))
+        self.spec.command.base_dir()
     }
 
     /// The paths of the files and directories of the chunk with this index, as they were typed.
@@ -108,7 +108,7 @@ impl SentFiles {
             let shown = path.as_os_str().as_bytes();
             if let Some(tree) = &self.chunk_files {
                 let key = FilePlace::of(&self.spec.project, self.submit_dir(), &path).key();
-                let at = tree.find_path(key.as_os_str().as_bytes());
+                let at = tree.find_path(&key);
                 contents.extend(
                     at.into_iter()
                         .flat_map(|at| contents_below(tree, at, shown)),
@@ -136,7 +136,7 @@ impl SentFiles {
         let seen = match &self.chunk_files {
             Some(tree) => {
                 let key = FilePlace::of(&self.spec.project, self.submit_dir(), path).key();
-                let position = tree.find_path(key.as_os_str().as_bytes())?;
+                let position = tree.find_path(&key)?;
                 seen_as(tree, &tree.entries()[position])
             }
             None => self.seen_at(&path.canonicalize().ok()?),
@@ -164,7 +164,7 @@ impl SentFiles {
         let mut contents = FileContents::new();
         for layer in self.workspace.layers() {
             let top = directory.strip_suffix(b"/").unwrap_or(directory);
-            let at = layer.find_path(top).into_iter();
+            let at = layer.find_path(as_path(top)).into_iter();
             for (inner, content) in at.flat_map(|at| contents_below(layer, at, b"")) {
                 if !as_path(&inner)
                     .iter()
@@ -198,10 +198,10 @@ impl SentFiles {
     /// Returns the entry that the chunk with this index saw at the path of its result `name`.
     pub fn seen(&self, index: u32, name: &[u8]) -> Option<SeenFile> {
         if let Some(workspace) = &self.spec.project.workspace {
-            let outside = name.strip_prefix(wire::workspace::OUTSIDE_RESULTS);
-            return match outside {
-                Some(path) => self.seen_at(as_path(path)),
-                None => self.seen_at(&workspace.directory()?.join(as_path(name))),
+            return match OutputRole::of(name) {
+                OutputRole::Outside(path) => self.seen_at(path),
+                OutputRole::File(path) => self.seen_at(&workspace.directory()?.join(path)),
+                OutputRole::Deleted(_) | OutputRole::Shadowed(_) => None,
             };
         }
 
@@ -215,8 +215,8 @@ impl SentFiles {
                 input.to.is_none() && key.starts_with(place.key())
             });
         let (tree, path) = match &self.chunk_files {
-            Some(tree) if is_own => (tree, key.as_os_str().as_bytes()),
-            Some(_) | None => (self.project_dir.as_ref()?, name),
+            Some(tree) if is_own => (tree, &*key),
+            Some(_) | None => (self.project_dir.as_ref()?, as_path(name)),
         };
         seen_as(tree, &tree.entries()[tree.find_path(path)?])
     }

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use content::tree::Tree;
 use content::workspace::{CopyChoice, Workspace};
+use wire::path::RelativePath;
 use wire::record::JobRecord;
-use wire::workspace::SOFTWARE_LAYER_PATH;
 use wire::{EntryKind, FileId};
 
 use crate::{ClientError, Connection};
@@ -16,7 +16,7 @@ pub struct StoredProject {
     /// The entries that the job could see, but whose content is not stored. The paths are relative.
     pub listed_only: Vec<PathBuf>,
     /// The names of the layers that were stored with the job and have been deleted since.
-    pub deleted_layers: Vec<Vec<u8>>,
+    pub deleted_layers: Vec<RelativePath>,
     /// Number of the uploads for the job's file requests that have been deleted since.
     pub deleted_uploads: usize,
 }
@@ -37,7 +37,7 @@ impl Connection {
         let mut workspace = Workspace::default();
         let mut deleted_layers = Vec::new();
         for (file, input) in draft.inputs.iter().zip(&draft.spec.inputs.files) {
-            let is_wanted = input.is_layer() && !input.path.starts_with(SOFTWARE_LAYER_PATH);
+            let is_wanted = input.is_layer() && !input.role().is_software();
             if is_wanted && !self.push_if_stored(&mut workspace, *file)? {
                 deleted_layers.push(input.path.clone());
             }

@@ -3,6 +3,7 @@
 use content::tree::Tree;
 use job::{RowIdentities, TableRow, piece_of};
 use wire::job::{FactorRows, JobSpec, JobTable, TableFactor};
+use wire::path::RelativePath;
 use wire::record::JobRecord;
 use wire::{ErrorCode, FileAddress};
 
@@ -42,7 +43,7 @@ impl Connection {
     pub fn input_tree(
         &mut self,
         draft: &JobDraft,
-        path: &[u8],
+        path: &RelativePath,
     ) -> Result<Option<Tree<Vec<u8>>>, ClientError> {
         let Some(position) = draft.spec.input_at(path) else {
             return Ok(None);

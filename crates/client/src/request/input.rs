@@ -2,9 +2,8 @@
 
 use content::PathPattern;
 use job::TemplateNames;
-use wire::job::{
-    IMAGE_PATH, Input, JobSpec, PROGRAM_PATH, ResultChunks, ResultInput, ResultTable, STDIN_PATH,
-};
+use wire::job::{Input, InputRole, JobSpec, ResultChunks, ResultInput, TablePart};
+use wire::path::RelativePath;
 use wire::{ArraySpec, DependencyKind, FileAddress, JobId};
 
 use super::referents::{ParentJob, ParentTable, Referents};
@@ -31,7 +30,7 @@ pub(super) struct Sources {
 /// directory itself.
 pub struct StoredSource {
     pub address: FileAddress,
-    pub path: Vec<u8>,
+    pub path: RelativePath,
     pub is_executable: bool,
     /// See `Input::modified_ns`.
     pub modified_ns: Option<u64>,
@@ -62,7 +61,7 @@ impl StoredSource {
 
         Some(Self {
             address,
-            path,
+            path: path.into(),
             is_executable: plain.is_some(),
             modified_ns,
         })
@@ -77,7 +76,7 @@ impl StoredSource {
         let path = if self.path.is_empty() {
             b"."
         } else {
-            &self.path[..]
+            self.path.as_bytes()
         };
         Text(
             [
@@ -108,7 +107,7 @@ impl Sources {
 
         if let Some(word) = &self.program_file {
             let staged = single_file("program_file", word, referents)?;
-            draft.spec.inputs.program = Some(push(draft, staged, PROGRAM_PATH.to_vec(), true));
+            draft.spec.inputs.program = Some(push(draft, staged, InputRole::Program.path(), true));
         }
         if let Some(word) = &self.image {
             let staged = single_file("image", word, referents)?;
@@ -118,7 +117,7 @@ impl Sources {
                     format!("{word} is a piece of a file, not an image archive"),
                 ));
             }
-            draft.spec.inputs.image = Some(push(draft, staged, IMAGE_PATH.to_vec(), false));
+            draft.spec.inputs.image = Some(push(draft, staged, InputRole::Image.path(), false));
         }
 
         for word in &self.input {
@@ -141,7 +140,7 @@ impl Sources {
 
         if let Some(word) = &self.stdin {
             let staged = single_file("stdin", word, referents)?;
-            draft.spec.inputs.stdin = Some(push(draft, staged, STDIN_PATH.to_vec(), false));
+            draft.spec.inputs.stdin = Some(push(draft, staged, InputRole::Stdin.path(), false));
         }
 
         add_result_factors(draft, referents);
@@ -175,7 +174,10 @@ impl Sources {
                     sources.stdin = Some(address.to_string().into())
                 }
                 // The inputs that select results add these again.
-                _ if ResultTable::is_input_path(&input.path) => {}
+                _ if matches!(
+                    input.role(),
+                    InputRole::Table(TablePart::FactorOfResults(_))
+                ) => {}
                 _ => {
                     let Input {
                         path,
@@ -261,14 +263,14 @@ fn single_file(field: &str, word: &Text, referents: &Referents) -> Result<Staged
 
 impl JobDraft {
     /// Adds a stored file at a path below the working directory, and returns its input.
-    pub fn add_input(&mut self, staged: Staged, path: Vec<u8>) -> &mut Input {
+    pub fn add_input(&mut self, staged: Staged, path: RelativePath) -> &mut Input {
         let position = push(self, staged, path, staged.executable);
         &mut self.spec.inputs.files[position as usize]
     }
 }
 
 /// Adds an input and returns its position.
-fn push(draft: &mut JobDraft, staged: Staged, path: Vec<u8>, executable: bool) -> u32 {
+fn push(draft: &mut JobDraft, staged: Staged, path: RelativePath, executable: bool) -> u32 {
     let Staged {
         file,
         hash,
@@ -283,7 +285,7 @@ fn push(draft: &mut JobDraft, staged: Staged, path: Vec<u8>, executable: bool) -
         hash,
         file_length: length,
         piece,
-        path,
+        path: path.into(),
         executable,
         is_tree,
         modified_ns: None,

@@ -90,7 +90,7 @@ impl Connection {
 
         let is_datadir = |word: &Text| {
             let stored = StoredSource::parse(word).map(|source| source.path);
-            stored.is_some_and(|path| path == DATADIR_PATH.as_bytes())
+            stored.is_some_and(|path| path.as_bytes() == DATADIR_PATH.as_bytes())
                 || FutureResults::parse(word)
                     .is_some_and(|results| results.target == Some(DATADIR_PATH))
         };

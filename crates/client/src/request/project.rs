@@ -82,15 +82,15 @@ impl From<ProjectRequest> for Project {
 
         let mount = |mount| match mount {
             MountRequest::Prefix(Text(path)) => JobMount {
-                path,
+                path: path.into(),
                 kind: MountKind::Prefix,
             },
             MountRequest::ChunkFiles(Text(path)) => JobMount {
-                path,
+                path: path.into(),
                 kind: MountKind::ChunkFiles,
             },
             MountRequest::ProjectDir(Text(path)) => JobMount {
-                path,
+                path: path.into(),
                 kind: MountKind::ProjectDir,
             },
         };
@@ -99,12 +99,12 @@ impl From<ProjectRequest> for Project {
             to: to.map(|to| to.0),
         };
         let python = |InterpreterRequest { path, version }| SystemPython {
-            path: path.0,
+            path: path.0.into(),
             version,
         };
 
         Self {
-            project_dir: project_dir.map(|path| path.0),
+            project_dir: project_dir.map(|path| path.0.into()),
             mounts: mounts.into_iter().map(mount).collect(),
             chunk_inputs: chunk_inputs.into_iter().map(input).collect(),
             program: program.map(|path| path.0),
@@ -130,21 +130,21 @@ impl From<Project> for ProjectRequest {
         }: Project,
     ) -> Self {
         let mount = |JobMount { path, kind }| match kind {
-            MountKind::Prefix => MountRequest::Prefix(Text(path)),
-            MountKind::ChunkFiles => MountRequest::ChunkFiles(Text(path)),
-            MountKind::ProjectDir => MountRequest::ProjectDir(Text(path)),
+            MountKind::Prefix => MountRequest::Prefix(path.into()),
+            MountKind::ChunkFiles => MountRequest::ChunkFiles(path.into()),
+            MountKind::ProjectDir => MountRequest::ProjectDir(path.into()),
         };
         let input = |ChunkInput { path, to }| ChunkInputRequest {
             path: Text(path),
             to: to.map(Text),
         };
         let python = |SystemPython { path, version }| InterpreterRequest {
-            path: Text(path),
+            path: path.into(),
             version,
         };
 
         Self {
-            project_dir: project_dir.map(Text),
+            project_dir: project_dir.map(Text::from),
             mounts: mounts.into_iter().map(mount).collect(),
             chunk_inputs: chunk_inputs.into_iter().map(input).collect(),
             program: program.map(Text),

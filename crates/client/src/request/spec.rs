@@ -8,6 +8,7 @@ use wire::job::{
     ChunkLimits, HostAccess, Invocation, JobCache, JobInputs, JobOutputs, JobPayment, JobSpec,
     JobTable, Project, Requirements, RetryPolicy, StartRules, Variables,
 };
+use wire::path::UserPath;
 use wire::stream::ClientStdin;
 use wire::{ArraySpec, JobId};
 
@@ -149,7 +150,7 @@ impl JobRequest {
                 environment,
                 chunk_environment,
                 submit_dir: submit_dir
-                    .map(|path| path.0)
+                    .map(|path| UserPath::from(path.0))
                     .filter(|path| !path.is_empty()),
                 is_noop: noop,
                 is_shell: shell.is_some(),
@@ -416,7 +417,7 @@ impl JobRequest {
             places: unless(project, Project::default()).map(ProjectRequest::from),
             uses,
             // Set it even if it is empty. Otherwise `zg` would fill in its own directory.
-            submit_dir: Some(Text(submit_dir.unwrap_or_default())),
+            submit_dir: Some(submit_dir.unwrap_or_default().into()),
             input,
             output: patterns.into_iter().map(OutputPattern::unchecked).collect(),
             cpus: unless(cpus_milli, standard.limits.cpus_milli).map(Cpus),

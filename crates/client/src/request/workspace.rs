@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::file_systems::FileSystems;
+use wire::path::UserPath;
 use wire::workspace::{JobWorkspace, WorkspaceOrigin, WorkspaceRoot};
 use wire::{Hash, WallTime};
 
@@ -83,27 +84,30 @@ mod hexadecimal {
     }
 }
 
-fn bytes(paths: Vec<Text>) -> Vec<Vec<u8>> {
-    paths.into_iter().map(|path| path.0).collect()
+fn paths(texts: Vec<Text>) -> Vec<UserPath> {
+    texts.into_iter().map(|path| path.0.into()).collect()
 }
 
-fn texts(paths: Vec<Vec<u8>>) -> Vec<Text> {
-    paths.into_iter().map(Text).collect()
+fn texts(paths: Vec<UserPath>) -> Vec<Text> {
+    paths.into_iter().map(Text::from).collect()
 }
 
 impl From<WorkspaceRequest> for JobWorkspace {
     fn from(request: WorkspaceRequest) -> Self {
-        let root = |(Text(path), Text(real))| WorkspaceRoot { path, real };
+        let root = |(Text(path), Text(real))| WorkspaceRoot {
+            path: path.into(),
+            real: real.into(),
+        };
         Self {
-            project_dir: request.project_dir.map(|path| path.0),
-            subdirectory: request.subdirectory.0,
-            home: request.home.map(|path| path.0),
+            project_dir: request.project_dir.map(|path| path.0.into()),
+            subdirectory: request.subdirectory.0.into(),
+            home: request.home.map(|path| path.0.into()),
             roots: request.roots.into_iter().map(root).collect(),
-            shared: bytes(request.shared),
-            in_place: bytes(request.in_place),
-            hidden: bytes(request.hidden),
-            environments: bytes(request.environments),
-            inputs: bytes(request.inputs),
+            shared: paths(request.shared),
+            in_place: paths(request.in_place),
+            hidden: paths(request.hidden),
+            environments: paths(request.environments),
+            inputs: paths(request.inputs),
             origin: WorkspaceOrigin {
                 computer: request.computer,
                 name: request.computer_name,
@@ -118,11 +122,11 @@ impl From<WorkspaceRequest> for JobWorkspace {
 
 impl From<JobWorkspace> for WorkspaceRequest {
     fn from(workspace: JobWorkspace) -> Self {
-        let root = |WorkspaceRoot { path, real }| (Text(path), Text(real));
+        let root = |WorkspaceRoot { path, real }| (path.into(), real.into());
         Self {
-            project_dir: workspace.project_dir.map(Text),
-            subdirectory: Text(workspace.subdirectory),
-            home: workspace.home.map(Text),
+            project_dir: workspace.project_dir.map(Text::from),
+            subdirectory: workspace.subdirectory.into(),
+            home: workspace.home.map(Text::from),
             roots: workspace.roots.into_iter().map(root).collect(),
             shared: texts(workspace.shared),
             in_place: texts(workspace.in_place),

@@ -1,5 +1,6 @@
 //! Lists the selected results of a job, page by page.
 
+use wire::path::RelativePath;
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::OutputEntry;
 use wire::{ChunkState, EntryKind, ErrorCode, FileAddress};
@@ -16,8 +17,9 @@ const CHUNKS_PER_PAGE: u32 = 1_000;
 /// A file, directory or symlink in the results of a job.
 #[derive(Debug, Clone)]
 pub struct ResultEntry {
-    /// Relative path in the selected directory.
-    pub path: Vec<u8>,
+    /// The path in the selected directory. Only the plan of a download makes it absolute, for a file
+    /// that it writes elsewhere.
+    pub path: RelativePath,
     pub entry: OutputEntry,
     /// The stored bytes of a file, without its holes. `None` if there are none.
     pub place: Option<FileAddress>,
@@ -204,7 +206,7 @@ impl<'a> ResultPages<'a> {
             let Some((target, place)) = target else {
                 let path = full(&entry.name);
                 found.push(ResultEntry {
-                    path,
+                    path: path.into(),
                     entry: (*entry).clone(),
                     place: *place,
                     is_match,
@@ -220,7 +222,7 @@ impl<'a> ResultPages<'a> {
                 ..target.clone()
             };
             found.push(ResultEntry {
-                path: full(&entry.name),
+                path: full(&entry.name).into(),
                 entry: named,
                 place,
                 is_match,
@@ -238,7 +240,7 @@ impl<'a> ResultPages<'a> {
                 };
                 let name = [&entry.name[..], b"/", rest].concat();
                 found.push(ResultEntry {
-                    path: full(&name),
+                    path: full(&name).into(),
                     entry: OutputEntry {
                         name,
                         ..(*inner).clone()

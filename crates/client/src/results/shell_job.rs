@@ -3,12 +3,12 @@
 
 use content::{Source, SourcePart, temporary_file};
 use job::TemplateNames;
-use wire::job::{RetryPolicy, STDIN_PATH};
+use wire::EntryKind;
+use wire::job::RetryPolicy;
 use wire::limit::INPUTS_MAX;
 use wire::path::as_path;
 use wire::record::JobRecord;
 use wire::stream::ClientStdin;
-use wire::{EntryKind, bytes_text};
 
 use crate::error::{file_unknown, put_failed};
 use crate::{ClientError, Connection, JobDraft, ReadError, Rerun, ResultEntry, Staged};
@@ -53,26 +53,31 @@ impl Connection {
         file: &ResultEntry,
     ) -> Result<bool, ClientError> {
         let name = &file.entry.name;
-        let files = draft.spec.inputs.files.iter().map(|input| &input.path);
-        let results = draft.spec.inputs.results.iter().map(|input| &input.to);
+        let files = draft.spec.inputs.files.iter().map(|input| &*input.path);
+        let results = draft
+            .spec
+            .inputs
+            .results
+            .iter()
+            .map(|input| as_path(&input.to));
         let own = draft
             .spec
             .project
             .chunk_inputs
             .iter()
-            .flat_map(|input| &input.to);
+            .filter_map(|input| input.to.as_deref().map(as_path));
         let mut taken = files
             .chain(results)
             .chain(own)
             .filter(|path| !path.is_empty());
 
-        let is_taken = taken.any(|path| as_path(name).starts_with(as_path(path)));
+        let is_taken = taken.any(|path| as_path(name).starts_with(path));
         if is_taken || as_path(name).starts_with(".zg") || draft.inputs.len() == INPUTS_MAX {
             return Ok(false);
         }
 
         let staged = self.result_as_input(file)?;
-        draft.add_input(staged, name.clone()).modified_ns = Some(file.entry.modified_ns);
+        draft.add_input(staged, name.clone().into()).modified_ns = Some(file.entry.modified_ns);
         Ok(true)
     }
 
@@ -114,7 +119,7 @@ impl Connection {
             .map_err(|error| match error {
                 ReadError::Client(ClientError::Refused { code, detail }) => ClientError::Refused {
                     code,
-                    detail: format!("{}: {detail}", bytes_text(&result.path)),
+                    detail: format!("{}: {detail}", result.path),
                 },
                 error => error.into(),
             })?;
@@ -149,7 +154,7 @@ fn replace_command(draft: &mut JobDraft, mut command: Vec<Vec<u8>>) {
     spec.inputs.program = None;
 
     let chunk_inputs = &mut spec.project.chunk_inputs;
-    chunk_inputs.retain(|input| input.to.as_deref() != Some(STDIN_PATH));
+    chunk_inputs.retain(|input| !input.is_stdin());
     spec.inputs.stdin = None;
     spec.inputs.client_stdin = ClientStdin::Unused;
     spec.inputs.has_live_files = false;

@@ -9,9 +9,8 @@ use client::{Connection, JobDraft, JobRequest, Staged};
 use submit::workspace::live::{LiveServer, LiveWorkspace, Notice};
 use submit::{Caller, draft};
 use wire::JobId;
-use wire::job::RESERVED_PATH;
+use wire::job::{InputRole, LayerKind};
 use wire::stream::ClientStdin;
-use wire::workspace::{PROJECT_LAYER_PATH, SOFTWARE_LAYER_PATH};
 
 use crate::Shared;
 use crate::frame::{Definition, Demand};
@@ -88,7 +87,10 @@ impl WorkspaceSource {
                 Some(staged) => *staged,
                 None => connection.put_file(&blob.path)?,
             };
-            draft.add_input(staged, format!("{BLOBS_PATH}/{}", blob.name).into());
+            draft.add_input(
+                staged,
+                format!("{BLOBS_PATH}/{}", blob.name).into_bytes().into(),
+            );
             stored.insert(blob.name.clone(), staged);
         }
 
@@ -104,7 +106,7 @@ impl WorkspaceSource {
             .current
             .iter()
             .flat_map(|it| &it.draft.spec.inputs.files);
-        let own = inputs.filter(|input| input.path.starts_with(RESERVED_PATH));
+        let own = inputs.filter(|input| !input.role().is_file());
         let mut hashes = Vec::from_iter(own.map(|input| input.hash));
         hashes.extend(self.stored_blobs.values().map(|blob| blob.hash));
 
@@ -181,7 +183,7 @@ fn keep_code(draft: &mut JobDraft, earlier: &JobDraft) {
     for (file, input) in earlier.inputs.iter().zip(&earlier.spec.inputs.files) {
         let position = draft.spec.input_at(&input.path);
         let is_code =
-            input.path.starts_with(SOFTWARE_LAYER_PATH) || input.path == PROJECT_LAYER_PATH;
+            input.role().is_software() || input.role() == InputRole::Layer(LayerKind::Project);
         if let Some(position) = position.filter(|_| is_code) {
             draft.inputs[position] = *file;
             draft.spec.inputs.files[position] = input.clone();

@@ -83,7 +83,7 @@ pub fn spec() -> JobSpec {
                 hash: input.hash,
                 file_length: input.length,
                 piece: Some((1, 2)),
-                path: b"a/b".to_vec(),
+                path: "a/b".into(),
                 ..Input::default()
             }],
             stdin: Some(0),

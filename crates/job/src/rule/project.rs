@@ -3,7 +3,7 @@
 use wire::bytes_text;
 use wire::job::{JobMount, JobSpec, MountKind, Project, SystemPython, WORK_DIRECTORY};
 use wire::limit::MOUNTS_MAX;
-use wire::path::{as_path, check_path, is_plain_absolute, is_workspace_path};
+use wire::path::{UserPath, check_path, is_plain_absolute, is_workspace_path};
 use wire::workspace::{HIDDEN_MAX, JobWorkspace};
 
 use super::error::ProjectError;
@@ -41,15 +41,18 @@ fn check_mounts(project: &Project) -> Result<(), ProjectError> {
 }
 
 fn is_in_work(mount: &JobMount) -> bool {
-    let inner = mount.path.strip_prefix(WORK_DIRECTORY.as_bytes());
+    let inner = mount
+        .path
+        .as_bytes()
+        .strip_prefix(WORK_DIRECTORY.as_bytes());
     inner.is_some_and(is_plain_absolute) && mount.kind != MountKind::ProjectDir
 }
 
 fn check_mount_points<'a>(
-    mut paths: impl Iterator<Item = &'a Vec<u8>>,
+    mut paths: impl Iterator<Item = &'a UserPath>,
 ) -> Result<(), ProjectError> {
-    match paths.find(|path| !can_be_covered(as_path(path))) {
-        Some(path) => Err(ProjectError::MountPoint(bytes_text(path))),
+    match paths.find(|path| !can_be_covered(path)) {
+        Some(path) => Err(ProjectError::MountPoint(path.to_string())),
         None => Ok(()),
     }
 }
@@ -81,8 +84,9 @@ fn check_workspace(workspace: &JobWorkspace) -> Result<(), ProjectError> {
         .chain(&workspace.hidden)
         .chain(&workspace.environments)
         .chain(&workspace.inputs)
-        .all(|path| is_workspace_path(path))
-        && (workspace.subdirectory.is_empty() || check_path(&workspace.subdirectory).is_ok());
+        .all(|path| is_workspace_path(path.as_bytes()))
+        && (workspace.subdirectory.is_empty()
+            || check_path(workspace.subdirectory.as_bytes()).is_ok());
     if is_plain {
         Ok(())
     } else {
@@ -93,8 +97,10 @@ fn check_workspace(workspace: &JobWorkspace) -> Result<(), ProjectError> {
 /// Validates an interpreter. A worker looks for the interpreter outside any sandbox, and reports
 /// what it finds.
 fn check_interpreter(python: &SystemPython) -> Result<(), ProjectError> {
-    if !is_system_software(as_path(&python.path)) {
-        return Err(ProjectError::Interpreter(bytes_text(&python.path)));
+    if !is_system_software(&python.path) {
+        return Err(ProjectError::Interpreter(bytes_text(
+            python.path.as_bytes(),
+        )));
     }
     if python.version.contains('/') {
         return Err(ProjectError::PythonVersion(python.version.clone()));

@@ -2,10 +2,10 @@
 
 use wire::gang::MEMBERS_MAX;
 use wire::job::{
-    CHUNK_FILES_PATH, EARLIER_JOBS_MAX, FactorRows, Input, JobBody, JobSpec, ROOT_PATH,
-    Requirements, ResultInput, ResultTable, TableFactor,
+    EARLIER_JOBS_MAX, FactorRows, Input, InputRole, JobBody, JobSpec, Requirements, ResultInput,
+    ResultTable, TableFactor,
 };
-use wire::path::{check_path, is_plain_absolute};
+use wire::path::{RelativePath, UserPath, check_path, is_plain_absolute};
 use wire::resources::{WHOLE, check_word};
 use wire::stream::ClientStdin;
 use wire::{bytes_text, limit, secret};
@@ -57,7 +57,8 @@ pub fn check_spec(spec: &JobSpec, body: &JobBody<'_>, chunk_count: u32) -> Resul
     check_tags(spec)?;
     check_host(spec)?;
 
-    for path in spec.command.submit_dir.iter().chain(&spec.outputs.patterns) {
+    let submit_dir = spec.command.submit_dir.iter().map(UserPath::as_bytes);
+    for path in submit_dir.chain(spec.outputs.patterns.iter().map(Vec::as_slice)) {
         no_nul("path", path)?;
     }
     for pattern in [
@@ -365,7 +366,7 @@ fn check_files(spec: &JobSpec) -> Result<(), SpecError> {
     let project = &spec.project;
     check_project(spec)?;
     if project.workspace.is_none() && !project.chunk_inputs.is_empty() && !spec.has_objects() {
-        check_reserved(spec, CHUNK_FILES_PATH, true)?;
+        check_reserved(spec, &InputRole::ChunkFiles.path(), true)?;
     }
     project
         .program
@@ -374,14 +375,14 @@ fn check_files(spec: &JobSpec) -> Result<(), SpecError> {
 }
 
 /// Checks that a whole stored file is the input at `path`.
-fn check_reserved(spec: &JobSpec, path: &[u8], is_tree: bool) -> Result<(), SpecError> {
+fn check_reserved(spec: &JobSpec, path: &RelativePath, is_tree: bool) -> Result<(), SpecError> {
     match spec
         .input_at(path)
         .map(|position| &spec.inputs.files[position])
     {
         Some(input) if input.is_tree == is_tree && input.piece.is_none() => Ok(()),
         Some(_) | None => Err(SpecError::ReservedInput {
-            path: bytes_text(path),
+            path: bytes_text(path.as_bytes()),
         }),
     }
 }
@@ -436,7 +437,7 @@ fn check_inputs(spec: &JobSpec, body: &JobBody<'_>) -> Result<(), SpecError> {
     let mut paths: Vec<&[u8]> = Vec::new();
     for input in &spec.inputs.files {
         check_input(input)?;
-        paths.push(&input.path);
+        paths.push(input.path.as_bytes());
     }
 
     let names = TemplateNames::of(spec);
@@ -471,7 +472,7 @@ fn check_special_inputs(spec: &JobSpec) -> Result<(), SpecError> {
             }
             Some(input) if input.is_tree => {
                 return Err(SpecError::TreeMisused {
-                    path: bytes_text(&input.path),
+                    path: input.path.to_string(),
                     what,
                 });
             }
@@ -547,7 +548,7 @@ fn check_result_input(input: &ResultInput, spec: &JobSpec) -> Result<(), SpecErr
 
 fn check_input(input: &Input) -> Result<(), SpecError> {
     if !input.is_tree || !input.path.is_empty() {
-        check_path(&input.path)?;
+        check_path(input.path.as_bytes())?;
     }
 
     if let Some((offset, length)) = input.piece
@@ -564,7 +565,7 @@ fn check_input(input: &Input) -> Result<(), SpecError> {
 
     if input.is_tree && (input.piece.is_some() || input.executable) {
         return Err(SpecError::TreeMisused {
-            path: bytes_text(&input.path),
+            path: input.path.to_string(),
             what: "executable",
         });
     }
@@ -582,9 +583,7 @@ pub fn check_distinct_paths(mut paths: Vec<&[u8]>) -> Result<(), SpecError> {
     // have the same path.
     for pair in paths.windows(2) {
         // One mount may be nested in another, such as a venv inside its editable package.
-        let is_mount = pair[0]
-            .strip_prefix(ROOT_PATH)
-            .is_some_and(|rest| rest.starts_with(b"/"));
+        let is_mount = matches!(InputRole::of(pair[0]), InputRole::Mount(path) if path != "/");
         let is_nested = |rest: &[u8]| rest.is_empty() || rest.starts_with(b"/") && !is_mount;
         if pair[1].strip_prefix(pair[0]).is_some_and(is_nested) {
             return Err(SpecError::InputTwice {
@@ -723,7 +722,7 @@ mod tests {
         );
 
         let mut covering = a_spec(&["x"]);
-        covering.project.project_dir = Some(b"/etc".to_vec());
+        covering.project.project_dir = Some("/etc".into());
         assert!(matches!(check(&covering, 1), Err(SpecError::Project(_))));
     }
 

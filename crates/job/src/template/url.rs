@@ -1,6 +1,6 @@
 //! URLs among the inputs of single chunks, and the paths at which their objects appear.
 
-use wire::job::{ChunkInput, STDIN_PATH};
+use wire::job::{ChunkInput, InputRole};
 
 use super::placeholder::{ChunkValues, Substitute, TemplateNames};
 use super::table::{FILE_COLUMN, LINE_COLUMN, TableRow};
@@ -137,7 +137,7 @@ impl TableRow {
     pub fn replace_urls(&mut self, urls: &[RowUrl], directory: Option<&[u8]>) {
         for (column, cell) in &mut self.0 {
             let mut own = urls.iter().filter(|it| it.column.as_ref() == Some(column));
-            let to = match own.find(|it| it.to != STDIN_PATH) {
+            let to = match own.find(|it| InputRole::of(&it.to) != InputRole::Stdin) {
                 Some(url) => url.to.clone(),
                 None if urls.iter().any(|it| it.base.as_ref() == Some(column)) => {
                     key_of_url(&String::from_utf8_lossy(cell)).into()

@@ -3,6 +3,7 @@
 //! `job::self_test` explains why it starts even on a busy worker.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::thread;
 
 use client::report::Failure;
@@ -191,7 +192,7 @@ impl SelfTests<'_> {
             ),
         ];
         for (path, what, content) in expected {
-            let Some(result) = results.iter().find(|it| it.path == path.as_bytes()) else {
+            let Some(result) = results.iter().find(|it| it.path == *Path::new(path)) else {
                 return Ok(Some(format!("the {what} is missing from its results")));
             };
 

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use wire::bytes_text;
+use wire::job::OutputRole;
 use wire::result::OutputEntry;
-use wire::workspace::DELETED_RESULTS;
 
 use super::manifest::{OUTPUTS_MAX, PackManifest, PackedFile, PackedPlace};
 
@@ -16,7 +16,7 @@ pub(super) fn add_deleted(mut paths: Vec<PathBuf>, manifest: &mut PackManifest) 
 
     let mut omitted = None;
     for path in paths {
-        let name = [DELETED_RESULTS, path.as_os_str().as_encoded_bytes()].concat();
+        let name = OutputRole::Deleted(&path).name().as_bytes().to_vec();
         if manifest.files.len() >= OUTPUTS_MAX || wire::path::check_path(&name).is_err() {
             omitted.get_or_insert(path);
             continue;

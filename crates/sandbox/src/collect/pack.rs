@@ -19,9 +19,9 @@ use std::path::Path;
 use content::Hasher;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, fchmod, fstatvfs, linkat, openat};
 use rustix::io::Errno;
+use wire::job::OutputRole;
 use wire::limit::MIB;
 use wire::result::OutputEntry;
-use wire::workspace::SHADOWED_FILES;
 use wire::{EntryKind, FileId, Hash, bytes_text};
 
 use super::PackFiles;
@@ -137,7 +137,8 @@ pub(super) fn pack(
         let shadowed = finder.shadowed;
         writer.copy_outputs(finder.found.into_values().collect(), b"", &mut manifest);
         if order.scope.is_checkpoint() {
-            writer.copy_outputs(shadowed, SHADOWED_FILES, &mut manifest);
+            let prefix = OutputRole::Shadowed(Path::new("")).name();
+            writer.copy_outputs(shadowed, prefix.as_bytes(), &mut manifest);
         } else {
             writer.compare_shadowed(shadowed, &mut manifest);
         }

@@ -14,10 +14,9 @@ use std::path::{Path, PathBuf};
 use content::{DirectoryHandle, set_attributes};
 use node::remove::remove_tree;
 use wire::EntryKind;
-use wire::job::WORK_DIRECTORY;
+use wire::job::{OutputRole, WORK_DIRECTORY};
 use wire::path::as_path;
 use wire::result::OutputEntry;
-use wire::workspace::{DELETED_RESULTS, OUTSIDE_RESULTS, SHADOWED_FILES};
 
 use super::manifest::{PackManifest, PackedFile, PackedPlace, shown};
 use crate::area::{allow, open_directory};
@@ -81,9 +80,9 @@ impl<'a> Restore<'a> {
         let mut deleted = Vec::new();
         let mut files = Vec::new();
         for file in manifest.files {
-            match as_path(&file.entry.name).strip_prefix(as_path(DELETED_RESULTS)) {
-                Ok(path) => deleted.push(self.place_of_origin(&Path::new("/").join(path))),
-                Err(_) => files.push((self.place_of(&file.entry), file)),
+            match OutputRole::of(&file.entry.name) {
+                OutputRole::Deleted(path) => deleted.push(self.place_of_origin(path)),
+                _ => files.push((self.place_of(&file.entry), file)),
             }
         }
         files.sort_by(|a, b| a.0.cmp(&b.0));
@@ -111,18 +110,20 @@ impl<'a> Restore<'a> {
 
     /// The path of an output, relative to `/zg`.
     fn place_of(&self, entry: &OutputEntry) -> PathBuf {
-        let name = as_path(&entry.name);
         if entry.is_in_output_dir {
-            return Path::new("out").join(name);
+            return Path::new("out").join(as_path(&entry.name));
         }
 
-        let name = name.strip_prefix(as_path(SHADOWED_FILES)).unwrap_or(name);
-        if let Ok(path) = name.strip_prefix(as_path(OUTSIDE_RESULTS)) {
-            return self.place_of_origin(&Path::new("/").join(path));
+        let name = match OutputRole::of(&entry.name) {
+            OutputRole::Shadowed(name) => name.as_os_str().as_bytes(),
+            _ => &entry.name,
+        };
+        if let OutputRole::Outside(path) = OutputRole::of(name) {
+            return self.place_of_origin(path);
         }
         let work = self.workspace.and_then(|workspace| workspace.work.as_ref());
         work.map_or(Path::new("work"), |work| &work.place)
-            .join(name)
+            .join(as_path(name))
     }
 
     /// The place of an absolute path of the workspace, relative to `/zg`.
@@ -180,7 +181,7 @@ impl<'a> Restore<'a> {
         }
 
         self.remove(place)?;
-        let to = root.entry(place.as_os_str().as_bytes())?;
+        let to = root.entry(place)?;
         match entry.kind {
             EntryKind::Directory => to.create_directory().map(drop),
             EntryKind::Symlink => to.create_symlink(&entry.target, entry.modified()),

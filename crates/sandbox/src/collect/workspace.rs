@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use content::workspace::is_part_of_venv;
+use wire::job::OutputRole;
 use wire::limit::MIB;
-use wire::workspace::OUTSIDE_RESULTS;
 
 use super::manifest::{OUTPUTS_MAX, PackManifest};
 use crate::area::{Area, check_time, joined, parent_of};
@@ -18,8 +18,7 @@ const DROPPED_SIZE_MIN: u64 = 64 * MIB as u64;
 impl OuterArea {
     /// The name of this directory among the results.
     pub(super) fn prefix(&self) -> Vec<u8> {
-        let origin = self.origin.as_os_str().as_encoded_bytes();
-        [OUTSIDE_RESULTS, origin.strip_suffix(b"/").unwrap_or(origin)].concat()
+        OutputRole::Outside(&self.origin).name().as_bytes().to_vec()
     }
 }
 

@@ -133,7 +133,7 @@ impl JobPlan {
         let input = |file: &StoredFile| Input {
             hash: file.hash,
             file_length: file.length,
-            path: b"in".to_vec(),
+            path: "in".into(),
             ..Input::default()
         };
         spec.inputs.files = self.input.iter().map(input).collect();

@@ -6,15 +6,13 @@
 
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use client::{ResultEntry, SeenFile, SentFiles};
 use content::{DirectoryEntry, DirectoryHandle, Hasher, Stamp, hash_bytes};
-use wire::path::as_path;
-use wire::workspace::OUTSIDE_RESULTS;
+use wire::job::OutputRole;
 use wire::{EntryKind, Hash};
 
 use crate::tree::{FileStamp, HashIndex};
@@ -69,10 +67,10 @@ impl Destination {
     }
 
     /// Returns the entry at a path, and creates the directories above it.
-    pub(super) fn entry(&self, path: &[u8]) -> io::Result<DirectoryEntry> {
-        match path.strip_prefix(b"/") {
-            Some(inner) => DirectoryHandle::open(Path::new("/"))?.entry(inner),
-            None => self.handle.entry(path),
+    pub(super) fn entry(&self, path: &Path) -> io::Result<DirectoryEntry> {
+        match path.strip_prefix("/") {
+            Ok(inner) => DirectoryHandle::open(Path::new("/"))?.entry(inner),
+            Err(_) => self.handle.entry(path),
         }
     }
 
@@ -94,13 +92,13 @@ impl Destination {
             return Ok(None);
         }
 
-        let entry = self.entry(path.as_os_str().as_bytes())?;
+        let entry = self.entry(path)?;
         Ok(entry.metadata()?.map(|found| (entry, found)))
     }
 
     /// Fails if a local file is in the way of a result. Changes nothing.
     pub(super) fn check_write(&self, result: &ResultEntry) -> io::Result<()> {
-        match self.existing(as_path(&result.path))? {
+        match self.existing(&result.path)? {
             None => Ok(()),
             Some((to, _)) if result.entry.kind != EntryKind::Directory => {
                 self.check(result, &to).map(drop)
@@ -187,13 +185,14 @@ impl Destination {
     }
 
     pub(super) fn move_aside(&self, path: &Path, from: &DirectoryEntry) -> io::Result<()> {
-        let name = match path.strip_prefix("/") {
-            Ok(outside) => as_path(OUTSIDE_RESULTS).join(outside),
-            Err(_) => path.to_owned(),
+        let role = if path.is_absolute() {
+            OutputRole::Outside(path)
+        } else {
+            OutputRole::File(path)
         };
-        let aside = self.replaced_directory().join(name);
+        let aside = self.replaced_directory().join(role.name());
         let inner = aside.strip_prefix(&self.directory).expect("it is in there");
-        let to = self.entry(inner.as_os_str().as_bytes())?;
+        let to = self.entry(inner)?;
         if to.metadata()?.is_some() {
             let aside = aside.display();
             return conflict(&format!("it cannot be moved aside: {aside} exists"));
@@ -317,7 +316,7 @@ mod tests {
         let mut parent = 0;
         for name in real.iter().skip(1) {
             layer.open_directory(parent);
-            let child = layer.add_directory(name.as_bytes(), never, 0o755);
+            let child = layer.add_directory(name.as_encoded_bytes(), never, 0o755);
             layer.close_directory(parent);
             parent = child;
         }
@@ -382,7 +381,7 @@ mod tests {
 
         for path in [Path::new("new"), &absolute] {
             let result = ResultEntry {
-                path: path.as_os_str().as_bytes().to_vec(),
+                path: path.to_path_buf().into(),
                 entry: OutputEntry::empty(),
                 place: None,
                 is_match: false,

@@ -14,7 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use client::escape::{printable, quoted};
+use client::escape::{printable_path, quoted};
 use client::jobs::selection::find_chunk;
 use client::report::{Failure, Notes, listed};
 use client::{ClientError, Connection, ResultEntry, directory_of};
@@ -235,7 +235,7 @@ impl LocalResults {
         let workspace = spec.and_then(|spec| {
             let mut workspace = spec.project.workspace?;
             // A job from a shared home has run in place.
-            workspace.project_dir = workspace.project_dir.or(spec.host.cwd);
+            workspace.project_dir = workspace.project_dir.or(spec.host.cwd.map(Into::into));
             Some(workspace)
         });
         let workspace = workspace.filter(|it| it.directory().as_deref() == Some(real));
@@ -244,7 +244,7 @@ impl LocalResults {
         let masked = if self.is_untrusted { umask() } else { 0 };
         for result in &mut page {
             result.entry.mode &= !masked;
-            self.leftovers.remove(as_path(&result.path));
+            self.leftovers.remove(&*result.path);
         }
 
         let is_root_made = workspace.is_none() && is_made(&self.made, real);
@@ -283,8 +283,7 @@ impl LocalResults {
             DirectoryHandle::open(&self.path)?
         } else {
             let here = DirectoryHandle::open(Path::new("."))?;
-            here.entry(self.path.as_os_str().as_bytes())?
-                .create_directory()?
+            here.entry(&self.path)?.create_directory()?
         };
 
         let real = self.path.canonicalize()?;
@@ -364,7 +363,7 @@ impl LocalResults {
                 "warning: {} also has files that are not results of job {}: {}",
                 quoted(&self.path),
                 self.number,
-                listed(paths.map(|path| printable(path.as_os_str().as_bytes())))
+                listed(paths.map(|path| printable_path(&path)))
             ));
         }
     }
@@ -461,5 +460,5 @@ fn foreign_worker(
 fn shown(path: &Path) -> String {
     let here = std::env::current_dir().unwrap_or_default();
     let short = path.strip_prefix(here).unwrap_or(path);
-    printable(short.as_os_str().as_bytes())
+    printable_path(&short)
 }

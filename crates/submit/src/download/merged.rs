@@ -2,15 +2,14 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use client::ResultEntry;
 use client::escape::printable;
+use wire::job::OutputRole;
 use wire::path::as_path;
-use wire::workspace::{DELETED_RESULTS, OUTSIDE_RESULTS};
 use wire::{EntryKind, JobId};
 
-use super::plan::absolute;
 use crate::workspace::protected::{is_control_file, is_dot_file};
 
 /// The file that marks its directory as a cache, in which conflicts do not count.
@@ -45,7 +44,7 @@ impl MergedResults {
         left_out: &mut BTreeSet<PathBuf>,
     ) -> BTreeMap<JobId, Vec<ResultEntry>> {
         for (name, (_, result)) in &self.results {
-            if as_path(name).starts_with(as_path(DELETED_RESULTS)) {
+            if let OutputRole::Deleted(_) = OutputRole::of(name) {
                 continue;
             }
 
@@ -58,7 +57,7 @@ impl MergedResults {
 
         for (name, why) in &self.conflicts {
             let mut tags = directories_of(name).map(|it| [it, b"/", CACHE_TAG.as_bytes()].concat());
-            if let Some(path) = state_file(as_path(name)) {
+            if let Some(path) = state_file(name) {
                 left_out.insert(path);
             } else if !tags.any(|tag| self.results.contains_key(&tag)) {
                 conflicts.push((name.clone(), why.clone()));
@@ -70,10 +69,10 @@ impl MergedResults {
             let mut names = directories_of(&path).chain([&path[..]]);
             if !names.any(|name| self.conflicts.contains_key(name)) {
                 drop(names);
-                pages
-                    .entry(job)
-                    .or_default()
-                    .push(ResultEntry { path, ..result });
+                pages.entry(job).or_default().push(ResultEntry {
+                    path: path.into(),
+                    ..result
+                });
             }
         }
         pages
@@ -81,11 +80,12 @@ impl MergedResults {
 }
 
 /// Returns the path of a result in `.git`, or in a dot file outside the working directory.
-fn state_file(name: &Path) -> Option<PathBuf> {
-    match absolute(name, OUTSIDE_RESULTS) {
-        Some(path) => path.iter().any(is_dot_file).then_some(path),
-        None => name.iter().any(is_control_file).then(|| name.to_owned()),
+fn state_file(name: &[u8]) -> Option<PathBuf> {
+    if let OutputRole::Outside(path) = OutputRole::of(name) {
+        return path.iter().any(is_dot_file).then(|| path.to_owned());
     }
+    let name = as_path(name);
+    name.iter().any(is_control_file).then(|| name.to_owned())
 }
 
 /// The paths of the directories above a name.
@@ -102,8 +102,8 @@ fn is_equal(one: &ResultEntry, other: &ResultEntry) -> bool {
 fn conflict(one: &ResultEntry, other: &ResultEntry) -> String {
     format!(
         "cannot merge: {} and {} differ; give each chunk its own file name",
-        printable(&one.path),
-        printable(&other.path)
+        printable(one.path.as_bytes()),
+        printable(other.path.as_bytes())
     )
 }
 

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use client::{Connection, ReadError, ResultEntry, SentFiles};
+use wire::job::OutputRole;
 use wire::path::{as_path, check_path};
-use wire::workspace::{DELETED_RESULTS, JobWorkspace, OUTSIDE_RESULTS, SHADOWED_FILES};
+use wire::workspace::JobWorkspace;
 use wire::{EntryKind, bytes_text};
 
 use super::destination::Destination;
@@ -89,26 +90,25 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn add(&mut self, mut result: ResultEntry, creator: Creator, is_untrusted: bool) {
-        let name = as_path(&result.entry.name);
         let is_directory = result.entry.kind == EntryKind::Directory;
         let is_in_place = self.workspace.is_some() && own_directory(&result).is_none();
-        if check_path(&result.path).is_err() {
-            self.plan.left_out.insert(as_path(&result.path).into());
+        if check_path(result.path.as_bytes()).is_err() {
+            self.plan.left_out.insert(result.path.to_path_buf());
             return;
         }
 
-        if let Some(path) = absolute(name, DELETED_RESULTS) {
-            if is_in_place && !is_directory {
-                self.add_deletion(path);
+        let outside = match OutputRole::of(&result.entry.name) {
+            OutputRole::Deleted(path) if is_in_place && !is_directory => {
+                return self.add_deletion(path.to_owned());
             }
-            return;
-        }
-        if is_directory && name == Path::new(".zg") || name.starts_with(as_path(SHADOWED_FILES)) {
-            return;
-        }
-        let outside = absolute(name, OUTSIDE_RESULTS).filter(|_| !is_directory);
+            OutputRole::Deleted(_) | OutputRole::Shadowed(_) => return,
+            OutputRole::File(name) if is_directory && name == ".zg" => return,
+            OutputRole::File(_) => None,
+            OutputRole::Outside(path) => Some(path.to_owned()),
+        };
+        let outside_file = outside.as_ref().filter(|_| !is_directory);
         self.plan.has_root_files |=
-            !is_in_place && outside.is_some_and(|it| !self.protected.is_setting(&it));
+            !is_in_place && outside_file.is_some_and(|path| !self.protected.is_setting(path));
 
         let is_harmless = match creator {
             Creator::User => false,
@@ -119,11 +119,11 @@ impl<'a> Planner<'a> {
             return self.plan.refreshed.push(result);
         }
 
-        let elsewhere = absolute(name, OUTSIDE_RESULTS).filter(|_| is_in_place);
+        let elsewhere = outside.filter(|_| is_in_place);
         if is_directory && elsewhere.as_deref().is_some_and(is_real_directory) {
             return;
         }
-        let path = elsewhere.unwrap_or_else(|| self.directory.join(as_path(&result.path)));
+        let path = elsewhere.unwrap_or_else(|| self.directory.join(&result.path));
 
         let is_symlink = result.entry.kind == EntryKind::Symlink;
         let target = as_path(&result.entry.target);
@@ -142,7 +142,7 @@ impl<'a> Planner<'a> {
         if is_in_place && self.is_one_chunk && self.has_changed_kind(&path, is_directory) {
             self.delete_tree(&path);
         }
-        result.path = self.short(&path).as_os_str().as_bytes().to_vec();
+        result.path = self.short(&path).into();
         match creator {
             Creator::User => self.plan.own.push(result),
             Creator::ZgInUserDirectory | Creator::Zg => self.plan.refreshed.push(result),
@@ -156,7 +156,7 @@ impl<'a> Planner<'a> {
     /// True if a result could make git run code, or `zg` upload other files, from anywhere in the
     /// project.
     fn can_affect_project(&self, result: &ResultEntry) -> bool {
-        let inner = as_path(&result.path);
+        let inner = &result.path;
         let target = as_path(&result.entry.target);
         let leaves = result.entry.kind == EntryKind::Symlink
             && !symlink_stays_in(&self.directory.join(inner), target, &self.plan.project);
@@ -198,7 +198,7 @@ impl<'a> Planner<'a> {
         // In copy mode, `..` leads to the copy of a shared directory.
         let is_in_workspace = self.workspace.is_some_and(|it| {
             let mut shared = it.shared.iter().chain(&it.in_place);
-            it.root_of(path).is_some() || shared.any(|it| path.starts_with(as_path(it)))
+            it.root_of(path).is_some() || shared.any(|it| path.starts_with(it))
         });
         if is_in_workspace {
             let place = self.place_of(path, is_directory).to_owned();
@@ -252,7 +252,7 @@ impl Plan {
     pub(super) fn drop_outside(&mut self) {
         let is_inside = |path: &Path| path.is_relative() || path.starts_with(&self.project);
         self.deleted.retain(|path| is_inside(path));
-        self.own.retain(|result| is_inside(as_path(&result.path)));
+        self.own.retain(|result| is_inside(&result.path));
     }
 
     /// Returns the paths at which `apply` would keep a local file, each with the reason.
@@ -270,7 +270,7 @@ impl Plan {
         for (results, is_refreshed) in [(&self.refreshed, true), (&self.own, false)] {
             destination.is_refreshed = is_refreshed;
             for result in results {
-                let path = as_path(&result.path);
+                let path = &result.path;
                 if !path.ancestors().any(|it| deleted.contains(it))
                     && let Err(error) = destination.check_write(result)
                 {
@@ -310,14 +310,8 @@ impl Plan {
 
 /// The name of the directory of a result's chunk, or of its job in a graph.
 pub(super) fn own_directory(result: &ResultEntry) -> Option<&OsStr> {
-    let top = as_path(&result.path).iter().next();
-    top.filter(|_| result.path != result.entry.name)
-}
-
-/// Returns the absolute path that follows `prefix` in the name of a result.
-pub(super) fn absolute(name: &Path, prefix: &[u8]) -> Option<PathBuf> {
-    let inner = name.strip_prefix(as_path(prefix)).ok()?;
-    Some(Path::new("/").join(inner))
+    let top = result.path.iter().next();
+    top.filter(|_| result.path.as_bytes() != result.entry.name)
 }
 
 fn is_real_directory(path: &Path) -> bool {
@@ -352,10 +346,10 @@ mod tests {
         let project = top.join("p");
         let root = top.as_os_str().as_bytes().to_vec();
         let workspace = JobWorkspace {
-            project_dir: Some(project.as_os_str().as_bytes().to_vec()),
+            project_dir: Some(project.clone().into()),
             roots: vec![WorkspaceRoot {
-                path: root.clone(),
-                real: root,
+                path: root.clone().into(),
+                real: root.into(),
             }],
             ..JobWorkspace::default()
         };
@@ -370,7 +364,7 @@ mod tests {
             };
             let name = name.replace('@', &top.to_string_lossy()).into_bytes();
             let result = ResultEntry {
-                path: [prefix.as_bytes(), &name].concat(),
+                path: [prefix.as_bytes(), &name].concat().into(),
                 entry: OutputEntry {
                     name,
                     kind,

@@ -6,7 +6,6 @@ use std::thread;
 use client::{Connection, ReadError, ReadList, ResultEntry};
 use content::{DirectoryEntry, hash_bytes, set_attributes};
 use wire::EntryKind;
-use wire::path::as_path;
 
 use super::destination::{Destination, Replacement};
 use crate::tree::FileStamp;
@@ -159,10 +158,10 @@ impl Fetched {
             return Err(error);
         }
 
-        let why = format!("{}: {error}", wire::bytes_text(&result.path));
+        let why = format!("{}: {error}", result.path);
         match error {
             ReadError::Output(error) if error.kind() == ErrorKind::AlreadyExists => {
-                self.conflicts.push((result.path.clone(), why));
+                self.conflicts.push((result.path.as_bytes().into(), why));
             }
             ReadError::Output(_) | ReadError::Client(_) => self.failed.push(why),
         }
@@ -225,14 +224,18 @@ fn place(
     let replacement = known.check(result, to)?;
     if replacement != Replacement::Needless {
         let part = to.sibling(
-            format!(".zg-part-{}", wire::hex(&hash_bytes(&result.path).0[..8])).as_bytes(),
+            format!(
+                ".zg-part-{}",
+                wire::hex(&hash_bytes(result.path.as_bytes()).0[..8])
+            )
+            .as_bytes(),
         )?;
         // An interrupted call may have left a partial file. After an error, report the original
         // error instead of any error from the cleanup.
         part.remove()
             .and_then(|()| create(&part))
             .and_then(|()| match replacement {
-                Replacement::AfterMovingAside => known.move_aside(as_path(&result.path), to),
+                Replacement::AfterMovingAside => known.move_aside(&result.path, to),
                 Replacement::Safe | Replacement::Needless => Ok(()),
             })
             .and_then(|()| part.rename_to(to))

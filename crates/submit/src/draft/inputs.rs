@@ -9,7 +9,7 @@ use client::report::Failure;
 use client::request::{FutureResults, Referents, StoredSource, Text};
 use client::{JobRequest, stage_reader};
 use job::{FilePlace, ObjectList, TemplateNames, is_url};
-use wire::job::{JobMount, MountKind, OBJECTS_PATH, ResultChunks, WORK_DIRECTORY};
+use wire::job::{InputRole, JobMount, MountKind, ResultChunks, TablePart, WORK_DIRECTORY};
 use wire::path::as_path;
 use wire::{ChunkState, Record};
 
@@ -101,7 +101,7 @@ impl DraftBuilder<'_> {
         let (content, staged) = stage_reader(&list.to_record()[..])?;
         additions
             .inputs
-            .push(self.input(staged, OBJECTS_PATH.into()));
+            .push(self.input(staged, InputRole::Table(TablePart::Objects).path()));
         self.tables.push((content, staged));
 
         let urls = Vec::from_iter(urls.keys().map(String::as_str));
@@ -147,8 +147,8 @@ impl DraftBuilder<'_> {
             .project
             .project_dir
             .as_deref()
-            .or(spec.host.cwd.as_deref())
-            .map_or(Path::new(WORK_DIRECTORY), as_path);
+            .or(spec.host.cwd.as_deref().map(as_path))
+            .unwrap_or(Path::new(WORK_DIRECTORY));
 
         let directory = project_dir.iter().chain(spec.project.subdirectory());
         let path = directory
@@ -156,10 +156,10 @@ impl DraftBuilder<'_> {
             .join(inner.ok_or_else(wrong)?);
         let place = FilePlace::Outside(path.clone()).input_path();
         let mount = JobMount {
-            path: Text::from(path).0,
+            path: Text::from(path).0.into(),
             kind: MountKind::Prefix,
         };
-        Ok((Text([&word.0[..], b":", &place].concat()), mount))
+        Ok((Text([&word.0[..], b":", place.as_bytes()].concat()), mount))
     }
 
     /// Sorts values of `--input` into `inputs`, and checks those that name results.
@@ -260,7 +260,7 @@ impl DraftBuilder<'_> {
 /// The path in the working directory of an input that is stored, or will be a result.
 fn stored_path(word: &Text, referents: &Referents, names: &TemplateNames<'_>) -> Option<PathBuf> {
     if let Some(source) = StoredSource::parse(word) {
-        return Some(as_path(&source.path).to_owned());
+        return Some(source.path.to_path_buf());
     }
     let results = FutureResults::parse(word)?;
     let parent = referents.job("input", results.job).ok()?;

@@ -9,8 +9,7 @@ use client::report::Failure;
 use client::request::Text;
 use client::{InputSource, JobRequest, Staged, json, stage_reader};
 use wire::ErrorCode;
-use wire::job::Project;
-use wire::workspace::LISTING_LAYER_PATH;
+use wire::job::{InputRole, LayerKind, Project};
 
 use super::DraftBuilder;
 use crate::local::{is_stdin, source};
@@ -65,9 +64,14 @@ impl DraftBuilder<'_> {
             title,
         } in trees
         {
-            let tree = LocalTree::reuse_or_read(&root, &path, set, &mut HashIndex::of_sent(&root))?;
+            let tree = LocalTree::reuse_or_read(
+                &root,
+                path.as_bytes(),
+                set,
+                &mut HashIndex::of_sent(&root),
+            )?;
             let title = title.unwrap_or_else(|| "the inputs".into());
-            let title = (path != LISTING_LAYER_PATH).then_some(title);
+            let title = (path != InputRole::Layer(LayerKind::Listing).path()).then_some(title);
 
             let staged = tree.staged();
             inputs.push(self.input(staged, path));

@@ -245,8 +245,8 @@ fn is_sent(project: &Project, path: &Path) -> bool {
         .workspace
         .iter()
         .flat_map(|workspace| &workspace.roots);
-    let roots = roots.map(|root| as_path(&root.path));
-    let mounts = project.mounts.iter().map(|mount| mount.path());
+    let roots = roots.map(|root| &root.path);
+    let mounts = project.mounts.iter().map(|mount| &mount.path);
     roots.chain(mounts).any(|above| path.starts_with(above))
 }
 

@@ -13,15 +13,11 @@ use client::{ClientError, Connection, JobDraft, LoadedTable, SentFiles};
 use content::Hasher;
 use job::{ChunkValues, ObjectList, TableRow, can_be_covered, piece_of};
 use node::file_systems::MountTable;
-use wire::job::{FactorRows, JobSpec, JobTable};
+use wire::job::{FactorRows, InputRole, JobSpec, JobTable, TablePart};
 use wire::path::as_path;
 use wire::{FileAddress, Hash};
 
 use crate::table::LocalRows;
-
-/// The input that holds the fingerprints. It is below `TABLE_PATH`, so chunks do not see it, and it
-/// is not part of a cache key.
-pub const FINGERPRINTS_PATH: &[u8] = b".zg/table/fingerprints";
 
 /// Maximum number of entries in a directory that no option names as the input of a row, and in all
 /// such directories of a job. They are read at every submission.
@@ -72,7 +68,10 @@ impl Fingerprints {
 
     /// Reads the fingerprints of a job whose files are stored.
     pub fn load(connection: &mut Connection, draft: &JobDraft) -> Result<Self, Failure> {
-        let Some(position) = draft.spec.input_at(FINGERPRINTS_PATH) else {
+        let Some(position) = draft
+            .spec
+            .input_with(InputRole::Table(TablePart::Fingerprints))
+        else {
             return Ok(Self::default());
         };
 

@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use client::report::Failure;
 use client::request::Text;
 use job::{ChunkValues, RowUrl, TableRow, TemplateNames, can_be_covered, is_url};
-use wire::job::{ChunkInput, STDIN_PATH};
+use wire::job::{ChunkInput, InputRole};
 use wire::path::{as_path, check_path};
 
 use super::ObservedJob;
@@ -91,12 +91,12 @@ impl ChunkFiles {
             return Err(Failure::usage(message).hint("Write # as %23"));
         }
 
-        if to != STDIN_PATH {
+        if InputRole::of(to) != InputRole::Stdin {
             check_path(to)
                 .map_err(|error| Failure::usage(format!("{url} cannot be a file: {error}")))?;
             self.targets.insert(as_path(to).to_owned());
         }
-        *self.urls.entry(url.clone()).or_default() |= to == STDIN_PATH;
+        *self.urls.entry(url.clone()).or_default() |= InputRole::of(to) == InputRole::Stdin;
         Ok(())
     }
 
@@ -118,11 +118,12 @@ impl ChunkFiles {
                 .map_err(|error| Failure::unreadable(path, &error))?;
         }
 
+        let is_stdin = to.map(InputRole::of) == Some(InputRole::Stdin);
         match to {
-            Some(STDIN_PATH) if path.is_dir() => {
+            Some(_) if is_stdin && path.is_dir() => {
                 return Err(refused(path, "is a directory, but --stdin needs a file"));
             }
-            Some(STDIN_PATH) => {}
+            Some(_) if is_stdin => {}
             Some(to) => {
                 check_path(to).map_err(client::ClientError::from)?;
                 self.targets.insert(as_path(to).to_owned());
@@ -150,7 +151,7 @@ fn inputs_of(job: ObservedJob<'_>) -> Vec<ChunkInput> {
     let mut inputs: Vec<ChunkInput> = job.inputs.of_chunks.iter().map(parse).collect();
     inputs.extend(job.inputs.stdin_of_chunks.iter().map(|word| ChunkInput {
         path: word.0.clone(),
-        to: Some(STDIN_PATH.into()),
+        to: Some(InputRole::Stdin.path().as_bytes().into()),
     }));
 
     // With a shared directory, the workers have these files.
@@ -165,8 +166,7 @@ fn inputs_of(job: ObservedJob<'_>) -> Vec<ChunkInput> {
         };
 
         // An object that was given a destination path appears only at that path.
-        let has_path =
-            |it: &ChunkInput| it.path == input.path && it.to.as_deref() != Some(STDIN_PATH);
+        let has_path = |it: &ChunkInput| it.path == input.path && !it.is_stdin();
         let is_placed = rows.url_columns.contains(column) && inputs.iter().any(has_path);
         if !is_placed && !inputs.contains(&input) {
             inputs.push(input);

@@ -12,8 +12,8 @@ use client::escape::quoted;
 use client::report::Failure;
 use client::request::Text;
 use job::{FilePlace, SpecError, can_be_covered};
-use wire::job::{CHUNK_FILES_PATH, MountKind};
-use wire::path::check_path;
+use wire::job::{InputRole, MountKind};
+use wire::path::{UserPath, check_path};
 use wire::workspace::{JobWorkspace, WorkspaceRoot};
 
 use super::chunk_files::{chunk_directories, unreachable_files};
@@ -55,9 +55,12 @@ pub(super) fn select(files: &JobFiles<'_>) -> Result<Selection, Failure> {
     }
 
     let mut selection = Selection::default();
-    for (path, set) in [(&b""[..], set), (CHUNK_FILES_PATH, chunk_set(scan, files)?)] {
+    for (role, set) in [
+        (InputRole::File(Path::new("")), set),
+        (InputRole::ChunkFiles, chunk_set(scan, files)?),
+    ] {
         selection.trees.push(SelectedTree {
-            path: path.to_vec(),
+            path: role.path(),
             root: here.path.clone(),
             set,
             title: None,
@@ -71,7 +74,7 @@ pub(super) fn select(files: &JobFiles<'_>) -> Result<Selection, Failure> {
         return Err(unreachable_files());
     }
     if can_place && (has_project_dir || files.chunks.needs_own_path) {
-        selection.project.project_dir = Some(Text::from(&here.path).0);
+        selection.project.project_dir = Some(Text::from(&here.path).0.into());
         let alias = here.typed.iter().filter(|_| can_mount);
         let mounts = alias.map(|alias| mount(alias, MountKind::ProjectDir));
         selection.project.mounts.extend(mounts);
@@ -262,12 +265,11 @@ fn path_to_allow(entry: &LocalEntry) -> PathBuf {
         return entry.path.clone();
     };
 
-    let bytes = |path: &Path| path.as_os_str().as_encoded_bytes().to_vec();
     let workspace = JobWorkspace {
-        home: home.as_deref().map(bytes),
+        home: home.as_deref().map(UserPath::from),
         roots: vec![WorkspaceRoot {
-            path: bytes(root),
-            real: bytes(root),
+            path: root.into(),
+            real: root.into(),
         }],
         ..JobWorkspace::default()
     };

@@ -14,11 +14,9 @@ use client::JobRequest;
 use client::report::Failure;
 use client::request::Text;
 use job::{TMP_DIRECTORIES, can_be_covered, is_in_tmp};
-use wire::job::MountKind;
-use wire::workspace::{
-    JobWorkspace, LARGE_FILES_LAYER_PATH, LAYERS_PATH, LISTING_LAYER_PATH, PROJECT_LAYER_PATH,
-    WorkspaceOrigin, WorkspaceRoot,
-};
+use wire::job::{InputRole, LayerKind, MountKind};
+use wire::path::{RelativePath, UserPath};
+use wire::workspace::{JobWorkspace, WorkspaceOrigin, WorkspaceRoot};
 
 use super::plain::placed_inputs;
 use super::{JobFiles, ObservedJob, SelectedTree, Selection, mount};
@@ -252,9 +250,9 @@ impl WorkspaceSelector<'_> {
         home.filter(|home| self.kinds.of(home) == Some(PathKind::Workspace))
     }
 
-    fn add_layer(&mut self, path: &[u8], root: &Path, title: Option<String>) -> usize {
+    fn add_layer(&mut self, kind: LayerKind, root: &Path, title: Option<String>) -> usize {
         self.layers.push(SelectedTree {
-            path: path.to_vec(),
+            path: InputRole::Layer(kind).path(),
             root: root.to_owned(),
             set: FileSet::layer(),
             title,
@@ -266,9 +264,9 @@ impl WorkspaceSelector<'_> {
     /// layer of their own.
     fn add_project_layer(&mut self) -> usize {
         let title = Some("the project's large files".to_owned());
-        let large = self.add_layer(LARGE_FILES_LAYER_PATH, self.project_dir, title);
+        let large = self.add_layer(LayerKind::LargeFiles, self.project_dir, title);
         let title = Some("the project".to_owned());
-        let layer = self.add_layer(PROJECT_LAYER_PATH, self.project_dir, title);
+        let layer = self.add_layer(LayerKind::Project, self.project_dir, title);
 
         self.scan.large_layers.insert(layer, large);
         layer
@@ -309,7 +307,7 @@ impl WorkspaceSelector<'_> {
                 .inputs
                 .built
                 .iter()
-                .map(|mount| mount.path().to_owned()),
+                .map(|mount| mount.path.to_path_buf()),
         );
         if let Some(home) = self.private_home() {
             targets.extend(shipped_rules().iter().map(|(_, inner)| home.join(inner)));
@@ -367,11 +365,10 @@ impl WorkspaceSelector<'_> {
         inputs: &[&LocalInput],
         placed: &[&LocalInput],
     ) -> Result<Selection, Failure> {
-        let bytes = |path: &Path| path.as_os_str().as_bytes().to_vec();
         let here = self.here;
         let roots = roots.iter().map(|(path, real)| WorkspaceRoot {
-            path: bytes(path),
-            real: bytes(real),
+            path: path.clone().into(),
+            real: real.clone().into(),
         });
         let hidden = self.scan.policy.hidden_paths().into_iter().filter(|path| {
             let is_seen = self.contains(path) || self.kinds.is_in_place(path);
@@ -379,17 +376,25 @@ impl WorkspaceSelector<'_> {
         });
 
         let mut workspace = JobWorkspace {
-            project_dir: self.has_snapshot().then(|| bytes(self.project_dir)),
-            subdirectory: bytes(
+            project_dir: self.has_snapshot().then(|| self.project_dir.into()),
+            subdirectory: RelativePath::from(
                 here.path
                     .strip_prefix(self.project_dir)
                     .unwrap_or(&here.path),
             ),
-            home: self.private_home().map(bytes),
+            home: self.private_home().map(UserPath::from),
             roots: roots.collect(),
-            shared: self.kinds.tops(PathKind::Shared).map(bytes).collect(),
-            in_place: self.kinds.tops(PathKind::InPlace).map(bytes).collect(),
-            hidden: hidden.map(|path| bytes(&path)).collect(),
+            shared: self
+                .kinds
+                .tops(PathKind::Shared)
+                .map(UserPath::from)
+                .collect(),
+            in_place: self
+                .kinds
+                .tops(PathKind::InPlace)
+                .map(UserPath::from)
+                .collect(),
+            hidden: hidden.map(UserPath::from).collect(),
             environments: Vec::new(),
             inputs: Vec::new(),
             origin,
@@ -397,9 +402,9 @@ impl WorkspaceSelector<'_> {
         if self.mode.delivery != Delivery::Mount {
             self.describe_copy(&mut workspace, inputs);
         } else if self.is_live() {
-            workspace.environments = self.private_environments().map(bytes).collect();
+            workspace.environments = self.private_environments().map(UserPath::from).collect();
             let inputs = self.snapshot_inputs(inputs, placed)?;
-            workspace.inputs = inputs.iter().map(|path| bytes(path)).collect();
+            workspace.inputs = inputs.into_iter().map(UserPath::from).collect();
         }
 
         let has_image = self.request.image.is_some();
@@ -412,7 +417,7 @@ impl WorkspaceSelector<'_> {
         if self.kinds.of(self.project_dir) == Some(PathKind::Workspace)
             || has_image && can_be_covered(self.project_dir)
         {
-            project.project_dir = Some(bytes(self.project_dir));
+            project.project_dir = Some(self.project_dir.into());
             let alias = here.typed_project_dir().filter(|_| !has_image);
             let alias = alias.map(|alias| mount(&alias, MountKind::ProjectDir));
             project.mounts.extend(alias);
@@ -426,13 +431,13 @@ impl WorkspaceSelector<'_> {
         let directory = self.has_snapshot().then_some(self.here.path.as_path());
         let set = placed_inputs(&mut self.scan, placed, self.files, directory)?;
         self.selection.trees.push(SelectedTree {
-            path: directory.map_or(Vec::new(), |_| [LAYERS_PATH, b"placed"].concat()),
+            path: directory.map_or_default(|_| InputRole::Layer(LayerKind::Placed).path()),
             root: self.project_dir.to_owned(),
             set,
             title: None,
         });
 
-        self.add_layer(LISTING_LAYER_PATH, self.project_dir, None);
+        self.add_layer(LayerKind::Listing, self.project_dir, None);
         let is_outside =
             |path: &Path| self.mode.delivery != Delivery::Mount || !self.contains(path);
         let sets = self.scan.to_layers(self.layers.len(), &is_outside)?;
@@ -447,7 +452,7 @@ impl WorkspaceSelector<'_> {
             {
                 layer.set.make_executable(inner);
             }
-            if layer.path == PROJECT_LAYER_PATH {
+            if layer.path == InputRole::Layer(LayerKind::Project).path() {
                 layer.set.expect_edits();
             }
         }

@@ -77,7 +77,7 @@ fn small_files_are_packed_and_equal_files_are_stored_once() {
 
     let local = read(dir.path(), &WalkRules::default());
     let tree = local.tree();
-    let at = |path: &str| &tree.entries()[tree.find_path(path.as_bytes()).unwrap()];
+    let at = |path: &str| &tree.entries()[tree.find_path(path).unwrap()];
     assert_eq!(
         tree.files().len(),
         2,
@@ -100,7 +100,7 @@ fn small_files_are_packed_and_equal_files_are_stored_once() {
         local.staged()
     );
 
-    let part = Tree::decode(tree.subtree(tree.find_path(b"b").unwrap())).unwrap();
+    let part = Tree::decode(tree.subtree(tree.find_path("b").unwrap())).unwrap();
     assert_eq!(
         (part.entries().len(), part.length()),
         (4, PACKED_SIZE_MAX + 10)
@@ -171,7 +171,7 @@ fn a_layer_describes_a_file_as_it_was_read_even_if_it_has_changed_since_its_list
     let entry = |name: &str| {
         let path = dir.path().strip_prefix("/").unwrap().join(name);
         let tree = layer.tree();
-        let entry = tree.entries()[tree.find_path(path.as_os_str().as_encoded_bytes()).unwrap()];
+        let entry = tree.entries()[tree.find_path(path).unwrap()];
         (entry.state(), entry.length(), entry.hash())
     };
     assert_eq!(

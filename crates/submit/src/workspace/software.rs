@@ -77,7 +77,7 @@ pub(crate) fn interpreter_of(venv: &Path) -> Option<Interpreter> {
             real
         };
         return Some(Interpreter::OfSystem(SystemPython {
-            path: path.into_os_string().into_encoded_bytes(),
+            path: path.into_os_string().into_encoded_bytes().into(),
             version: version.to_owned(),
         }));
     }

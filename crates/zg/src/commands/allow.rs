@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use client::Connection;
-use client::escape::{printable, quoted};
+use client::escape::{printable_path, quoted};
 use client::report::Failure;
 use job::{can_be_covered, without_dots};
 use serde_json::json;
@@ -202,7 +202,7 @@ fn print_rules(output: &Output, rules: &UserRules, detected: &[PathBuf], with_de
     let mut rows = Vec::new();
     for (rule, path) in rules.listed().chain(defaults) {
         values.push(json!({ "rule": rule.word(), "path": path.to_string_lossy() }));
-        let path = printable(path.as_os_str().as_encoded_bytes());
+        let path = printable_path(&path);
         rows.push(vec![rule.to_string(), path]);
     }
 
@@ -211,7 +211,7 @@ fn print_rules(output: &Output, rules: &UserRules, detected: &[PathBuf], with_de
     for path in detected.iter().filter(|path| !has_rule(path)) {
         let rule = Rule::Shared.word();
         values.push(json!({ "rule": rule, "path": path.to_string_lossy(), "is_detected": true }));
-        let path = printable(path.as_os_str().as_encoded_bytes());
+        let path = printable_path(&path);
         rows.push(vec![format!("{rule} (detected)"), path]);
     }
 

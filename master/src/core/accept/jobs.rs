@@ -104,7 +104,7 @@ impl Core {
                      command. To restore the code of a job: zg get JOB --inputs"
                         .to_owned()
                 } else {
-                    let path = bytes_text(&input.path);
+                    let path = input.path.to_string();
                     format!(
                         "input '{path}': no file {id} of {} bytes is stored",
                         input.file_length

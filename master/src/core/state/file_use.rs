@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use wire::change::{ClientId, PinStep};
-use wire::job::PROGRAM_PATH;
+use wire::job::{InputRole, LayerKind};
 use wire::quota::QuotaKind;
-use wire::workspace::{LISTING_LAYER_PATH, PROJECT_LAYER_PATH};
 use wire::{AccountId, DropFiles, FileId, JobId, Role, WallTime};
 
 use super::super::entry::RecordedFile;
@@ -172,9 +171,11 @@ impl State {
         let mut code = BTreeSet::new();
         let mut candidates = Vec::new();
         for (file, input) in job.described_inputs() {
-            if input.path == PROJECT_LAYER_PATH || input.path == LISTING_LAYER_PATH {
+            if input.role() == InputRole::Layer(LayerKind::Project)
+                || input.role() == InputRole::Layer(LayerKind::Listing)
+            {
                 code.insert(file);
-            } else if input.is_layer() || input.path == PROGRAM_PATH {
+            } else if input.is_layer() || input.role() == InputRole::Program {
                 candidates.push(file);
             }
         }

@@ -12,7 +12,7 @@ use ledger::{
 };
 use wire::event::LogEvent;
 use wire::job::{
-    IMAGE_PATH, Input, JobAdditions, JobBody, JobSpec, RetryOn, RetryPolicy, Service, Volume,
+    Input, InputRole, JobAdditions, JobBody, JobSpec, RetryOn, RetryPolicy, Service, Volume,
 };
 use wire::{
     AccountId, Cause, FileId, FixedPart, Hash, JobId, JobState, NodeId, Record, SubmitJob, WallTime,
@@ -351,7 +351,7 @@ fn spec_of(service: &Service, container: &ReservedContainer, hash: Hash, length:
     spec.inputs.files.push(Input {
         hash,
         file_length: length,
-        path: IMAGE_PATH.to_vec(),
+        path: InputRole::Image.path(),
         ..Input::default()
     });
     spec.inputs.image = Some(0);

@@ -219,7 +219,7 @@ impl State {
 
         // The table names the results, so it is kept as long as the results are.
         for (file, input) in submit.body.inputs.iter().zip(&submit.spec.inputs.files) {
-            if input.path.starts_with(wire::job::TABLE_PATH) {
+            if input.role().is_table() {
                 self.keep_for(submit.job, *file);
             }
         }

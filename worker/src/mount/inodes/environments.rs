@@ -13,10 +13,10 @@
 //! A traced run depends on everything below a hollow directory once it has found a name in it. It
 //! also sees a hollow `bin`, so that a search on `PATH` that finds nothing depends only on that name.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use wire::JobId;
-use wire::path::as_path;
 
 use super::{HOLLOW_BIT, Inode, InodeTable, JobInodes, Lookup, OWNER_SHIFT, parsed, split};
 use crate::host::directory::WORKSPACE_PLACE;
@@ -28,7 +28,7 @@ pub const HOLLOW_NAME: &str = ".hollow";
 const ENVIRONMENTS_MAX: usize = 16;
 
 /// The layers that the quiet mount shows for a workspace at this path among the inputs.
-pub(super) fn of_workspace(layers: &[Arc<InputTree>], path: &[u8]) -> Vec<Arc<InputTree>> {
+pub(super) fn of_workspace(layers: &[Arc<InputTree>], path: &Path) -> Vec<Arc<InputTree>> {
     let mut environments: Vec<Arc<InputTree>> = Vec::new();
     for layer in layers.iter().filter(|layer| layer.is_environment()) {
         let is_new = environments.iter().all(|known| known.file != layer.file);
@@ -40,13 +40,12 @@ pub(super) fn of_workspace(layers: &[Arc<InputTree>], path: &[u8]) -> Vec<Arc<In
 }
 
 /// True if an input at this path replaces a part of an environment. An overlay would merge the two.
-pub(super) fn is_covered(environments: &[Arc<InputTree>], path: &[u8]) -> bool {
-    let workspace = as_path(WORKSPACE_PLACE);
-    let Ok(inner) = as_path(path).strip_prefix(workspace) else {
-        return workspace.starts_with(as_path(path));
+pub(super) fn is_covered(environments: &[Arc<InputTree>], path: &Path) -> bool {
+    let workspace = Path::new(WORKSPACE_PLACE);
+    let Ok(inner) = path.strip_prefix(workspace) else {
+        return workspace.starts_with(path);
     };
 
-    let inner = inner.as_os_str().as_encoded_bytes();
     let mut layers = environments.iter();
     layers.any(|layer| layer.tree.find_path(inner).is_some())
 }
@@ -68,7 +67,7 @@ impl InodeTable {
     /// Assigns inode numbers to the directories of a job's environments, and adds the hollow copy
     /// to the job's directory.
     pub(super) fn add_environments(&mut self, job: &JobInodes) {
-        let mut names = WORKSPACE_PLACE.split(|byte| *byte == b'/');
+        let mut names = WORKSPACE_PLACE.split('/').map(str::as_bytes);
         let (Some(slot), Some(workspace)) = (names.next(), names.next()) else {
             unreachable!("the workspace is in the directory of the slot")
         };

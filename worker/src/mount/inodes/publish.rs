@@ -61,7 +61,7 @@ impl InodeTable {
                     self.file_inode(content, mode | 0o600, modified)
                 }
                 InputKind::Directory => {
-                    let place = self.descend(&mut root, &path);
+                    let place = self.descend(&mut root, path.as_bytes());
                     if !self.is_directory(place) {
                         *place = self.empty_directory();
                     }
@@ -86,7 +86,7 @@ impl InodeTable {
                     self.add_workspace(&mut own, workspace, &layers, &top)
                 }
             };
-            *self.descend(&mut root, &path) = PathTree::Inode(leaf);
+            *self.descend(&mut root, path.as_bytes()) = PathTree::Inode(leaf);
         }
 
         let position = self.owner_index(owner);

@@ -28,7 +28,7 @@ fn file(path: &[u8], number: u8) -> PublishedInput {
         modified: 77.into(),
     };
     PublishedInput {
-        path: path.to_vec(),
+        path: path.into(),
         kind,
     }
 }
@@ -197,7 +197,7 @@ fn the_inputs_of_a_chunk_replace_the_inputs_of_its_job_without_changing_them() {
     let mut inodes = InodeTable::new(0, 0);
     let run = JobId([2; 16]);
     let directory = |path: &[u8]| PublishedInput {
-        path: path.to_vec(),
+        path: path.into(),
         kind: InputKind::Directory,
     };
     let own = vec![
@@ -212,7 +212,7 @@ fn the_inputs_of_a_chunk_replace_the_inputs_of_its_job_without_changing_them() {
         Err(BaseWithdrawn)
     );
     let tree = |path: &[u8]| PublishedInput {
-        path: path.to_vec(),
+        path: path.into(),
         kind: InputKind::Tree(Arc::new(a_tree())),
     };
     inodes
@@ -251,7 +251,7 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
     let mut inodes = InodeTable::new(0, 0);
     let tree = Arc::new(a_tree());
     let plain = PublishedInput {
-        path: b"t".to_vec(),
+        path: "t".into(),
         kind: InputKind::Tree(tree.clone()),
     };
     inodes
@@ -317,7 +317,7 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
             vec![
                 plain.clone(),
                 PublishedInput {
-                    path: b"u".to_vec(),
+                    path: "u".into(),
                     ..plain
                 },
             ],
@@ -344,7 +344,7 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
     assert_eq!(inodes.attr(small.inode), None);
 
     let again = PublishedInput {
-        path: b"again".to_vec(),
+        path: "again".into(),
         kind: InputKind::Tree(tree),
     };
     inodes
@@ -378,7 +378,7 @@ fn directories_above_the_chunks_of_an_array_need_no_page() {
         Box::new(AllFiles),
     );
     let input = PublishedInput {
-        path: b"r".to_vec(),
+        path: "r".into(),
         kind: InputKind::Listing(Arc::new(listing)),
     };
 
@@ -415,7 +415,7 @@ fn results_of_an_array_are_listed_a_page_at_a_time() {
         Box::new(AllFiles),
     );
     let input = PublishedInput {
-        path: b"r".to_vec(),
+        path: "r".into(),
         kind: InputKind::Listing(Arc::new(listing)),
     };
 
@@ -499,7 +499,7 @@ fn inputs_are_owned_by_the_user_of_their_job() {
     let mut inodes = InodeTable::new(0, 0);
     let other = JobId([2; 16]);
     let tree = |path: &[u8]| PublishedInput {
-        path: path.to_vec(),
+        path: path.into(),
         kind: InputKind::Tree(Arc::new(a_tree())),
     };
     inodes
@@ -560,8 +560,8 @@ fn an_unlisted_directory_with_an_input_still_gets_its_names_from_uploads() {
 
     let spec = JobWorkspace {
         roots: vec![WorkspaceRoot {
-            path: b"/data".to_vec(),
-            real: b"/data".to_vec(),
+            path: "/data".into(),
+            real: "/data".into(),
         }],
         ..JobWorkspace::default()
     };
@@ -572,7 +572,7 @@ fn an_unlisted_directory_with_an_input_still_gets_its_names_from_uploads() {
         wire::Duration::ZERO,
     ));
     let workspace = PublishedInput {
-        path: b"w".to_vec(),
+        path: "w".into(),
         kind: InputKind::Workspace {
             workspace: mounted.clone(),
             layers: vec![data_layer(Pending, &[("known", Pending)])],

@@ -23,7 +23,6 @@ use rustix::fs::{
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
 use sandbox::{AsUser, Credentials};
-use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 use wire::{EntryKind, EntryTime, Hash};
 
@@ -122,11 +121,9 @@ impl MachineView {
 
         let mut used = BTreeSet::new();
         for root in &workspace.roots {
-            self.layout.points.insert(as_path(&root.path).into());
-            self.layout
-                .borders
-                .insert(as_path(&root.path).into(), false);
-            used.insert(as_path(&root.real));
+            self.layout.points.insert(root.path.to_path_buf());
+            self.layout.borders.insert(root.path.to_path_buf(), false);
+            used.insert(&*root.real);
         }
         used.extend(workspace.project_dir());
         for path in used.iter().filter(|path| !is_in_place(path)) {
@@ -136,7 +133,7 @@ impl MachineView {
         used.extend(workspace.home());
 
         // Any other directory is in the view already. Its file server may not respond.
-        let is_shared = |path: &Path| workspace.shared.iter().any(|it| as_path(it) == path);
+        let is_shared = |path: &Path| workspace.shared.iter().any(|it| it == path);
         used.extend(
             in_place_directories(workspace).filter(|it| !self.layout.has(it) || is_shared(it)),
         );
@@ -149,7 +146,7 @@ impl MachineView {
             }
         }
 
-        let hidden = workspace.hidden.iter().map(|path| as_path(path));
+        let hidden = workspace.hidden.iter().map(|path| &**path);
         for path in hidden.filter(|path| is_in_place(path)) {
             let parent = path.parent().and_then(|it| it.canonicalize().ok());
             let unresolved = parent.zip(path.file_name()).map(|(it, name)| it.join(name));
@@ -478,9 +475,9 @@ mod tests {
         fn view(&self, project_dir: &str) -> MachineView {
             let bytes = |name| self.path(name).into_os_string().into_encoded_bytes();
             let workspace = JobWorkspace {
-                project_dir: Some(bytes(project_dir)),
-                shared: vec![bytes("")],
-                hidden: vec![bytes("home/.netrc")],
+                project_dir: Some(bytes(project_dir).into()),
+                shared: vec![bytes("").into()],
+                hidden: vec![bytes("home/.netrc").into()],
                 ..JobWorkspace::default()
             };
             MachineView::new(&workspace, None, Homes::default(), &[self.path("worker")])

@@ -45,7 +45,6 @@ impl Layout for Moved {
         let paths =
             workspace.flat_map(|workspace| workspace.shared.iter().chain(&workspace.in_place));
         paths
-            .map(|path| as_path(path))
             .filter(|path| is_in_tmp(path))
             .map(|path| Mount::new(path, Source::OptionalHost, path))
             .collect()
@@ -110,7 +109,7 @@ impl<'a> CopyPaths<'a> {
 
     fn add_workspace(&mut self, workspace: &'a JobWorkspace) {
         let roots = workspace.roots.iter();
-        let roots = roots.map(|root| (as_path(&root.path), as_path(&root.real)));
+        let roots = roots.map(|root| (&*root.path, &*root.real));
         let own = workspace.home().into_iter().chain(workspace.project_dir());
         for (path, real) in roots.chain(own.map(|path| (path, path))) {
             if in_place_directory_of(workspace, real).is_none() {
@@ -124,11 +123,11 @@ impl<'a> CopyPaths<'a> {
         self.directories.extend(in_place.map(|path| (path, None)));
 
         let environments = workspace.environments.iter();
-        self.environments = environments.map(|it| as_path(it).to_owned()).collect();
+        self.environments = environments.map(|path| path.to_path_buf()).collect();
     }
 
     fn add_mount(&mut self, project: &Project, mount: &'a JobMount) {
-        let path = mount.path();
+        let path = &mount.path;
         let place = match (project.in_project_dir(path), self.workspace) {
             (Some(inner), _) => project_place(project).iter().chain(inner).collect(),
             (None, Some(workspace)) => place_in_workspace(&workspace.resolve(path)),
@@ -253,10 +252,10 @@ pub(crate) mod tests {
         let mut spec = JobSpec::default();
         spec.project.is_copy = true;
         spec.project.workspace = Some(JobWorkspace {
-            project_dir: Some(b"/home/ann/p".to_vec()),
-            home: Some(b"/home/ann".to_vec()),
+            project_dir: Some("/home/ann/p".into()),
+            home: Some("/home/ann".into()),
             roots: vec![root("/home/ann", "/home/ann"), root("/link", "/home/ann/p")],
-            in_place: vec![b"/home/ann/p/nfs".to_vec()],
+            in_place: vec!["/home/ann/p/nfs".into()],
             ..JobWorkspace::default()
         });
         spec
@@ -302,9 +301,9 @@ pub(crate) mod tests {
     fn the_paths_of_plain_inputs_follow_the_same_rule() {
         let mut spec = JobSpec::default();
         spec.project.is_copy = true;
-        spec.project.project_dir = Some(b"/p".to_vec());
+        spec.project.project_dir = Some("/p".into());
         spec.project.mounts.push(JobMount {
-            path: b"/data".to_vec(),
+            path: "/data".into(),
             kind: MountKind::ChunkFiles,
         });
 

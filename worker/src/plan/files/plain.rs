@@ -3,8 +3,7 @@
 use std::path::Path;
 
 use sandbox::{Mount, Source, WorkspaceAreas};
-use wire::job::{MountKind, ROOT_PATH, WORK_DIRECTORY};
-use wire::path::as_path;
+use wire::job::{InputRole, MountKind, WORK_DIRECTORY};
 
 use super::Layout;
 use crate::plan::planner::Planner;
@@ -26,10 +25,10 @@ impl Layout for Plain {
             };
             let at = match project.inner_path(mount) {
                 Some(inner) => Path::new(WORK_DIRECTORY).join(inner),
-                None => mount.path().to_owned(),
+                None => mount.path.to_path_buf(),
             };
-            let input = [ROOT_PATH, &mount.path].concat();
-            mounts.push(Mount::new(at, Source::Inputs(files), as_path(&input)).read_only());
+            let input = InputRole::Mount(&mount.path).path();
+            mounts.push(Mount::new(at, Source::Inputs(files), &input).read_only());
         }
 
         for project_dir in project.project_dir_paths() {

@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use job::{can_be_covered, is_in_tmp};
 use sandbox::{MACHINE, Mount, Source, WorkspaceAreas};
 use wire::job::WORK_DIRECTORY;
-use wire::path::as_path;
 use wire::workspace::JobWorkspace;
 
 use super::{Layout, areas_of};
@@ -54,7 +53,7 @@ impl Layout for Mounted {
             roots: workspace
                 .roots
                 .iter()
-                .map(|root| as_path(&root.path).into())
+                .map(|root| root.path.to_path_buf())
                 .collect(),
             ..areas_of(planner, workspace)
         })
@@ -64,9 +63,7 @@ impl Layout for Mounted {
 /// The roots of a workspace, each with its real path.
 fn listed_roots(workspace: &JobWorkspace) -> Vec<(&Path, &Path)> {
     let roots = workspace.roots.iter();
-    roots
-        .map(|root| (as_path(&root.path), as_path(&root.real)))
-        .collect()
+    roots.map(|root| (&*root.path, &*root.real)).collect()
 }
 
 /// The paths at which programs see the workspace, each with its real path.
@@ -113,7 +110,7 @@ fn mounts_at<'a>(
         let needs_mount = is_in_tmp(path)
             || tops.iter().any(|(top, _)| path.starts_with(top))
             || masked_in(workspace, path).next().is_some()
-            || workspace.shared.iter().any(|it| as_path(it) == path);
+            || workspace.shared.iter().any(|it| it == path);
         if needs_mount {
             tops.push((path, path));
         }
@@ -169,10 +166,7 @@ fn mount_of(
         return Mount::new(at, Source::Slot, place_in_workspace(real));
     };
 
-    let is_declared = workspace
-        .shared
-        .iter()
-        .any(|shared| as_path(shared) == directory);
+    let is_declared = workspace.shared.iter().any(|shared| shared == directory);
     let source = if is_declared {
         Source::Host
     } else {
@@ -187,7 +181,7 @@ fn mount_of(
 /// The hidden paths inside a directory of the worker, relative to it.
 fn masked_in<'a>(workspace: &'a JobWorkspace, real: &'a Path) -> impl Iterator<Item = &'a Path> {
     // This runs for each directory of the worker at each start, so the cheap test comes first.
-    let hidden = workspace.hidden.iter().map(|path| as_path(path));
+    let hidden = workspace.hidden.iter().map(|path| &**path);
     hidden
         .filter(move |path| is_inside(path, real))
         .filter(|path| in_place_directory_of(workspace, path).is_some())

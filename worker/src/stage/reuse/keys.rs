@@ -144,7 +144,10 @@ impl Keys<'_> {
             key.add("unread standard input", &[]);
         }
         if let Some(position) = inputs.stdin {
-            key.add("standard input", &[&inputs.files[position as usize].path]);
+            key.add(
+                "standard input",
+                &[inputs.files[position as usize].path.as_bytes()],
+            );
         }
         for (name, position) in [("stored program", inputs.program), ("image", inputs.image)] {
             if let Some(position) = position {
@@ -222,7 +225,7 @@ impl Keys<'_> {
     fn add_input(&self, key: &mut KeyHasher, input: &InputFile) -> Result<(), InputError> {
         if !input.is_tree {
             key.add_entry(
-                &input.path,
+                input.path.as_bytes(),
                 EntryKind::File,
                 input.mode,
                 &self.content_of(input)?.0,
@@ -230,10 +233,10 @@ impl Keys<'_> {
             return Ok(());
         }
 
-        key.add("tree", &[&input.path]);
+        key.add("tree", &[input.path.as_bytes()]);
 
         self.for_each_page(input, |page| {
-            key.add_tree(&input.path, page);
+            key.add_tree(input.path.as_bytes(), page);
             Ok(())
         })
     }

@@ -252,7 +252,7 @@ impl Machine<'_> {
     /// True if the job brings its own files for a real path.
     fn is_of_job(&self, path: &Path) -> bool {
         let project = &self.run.job.spec.project;
-        if project.mounts.iter().any(|it| path.starts_with(it.path())) {
+        if project.mounts.iter().any(|it| path.starts_with(&it.path)) {
             return true;
         }
 

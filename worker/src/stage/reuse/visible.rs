@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use job::{is_in_tmp, is_system_software};
 use rustix::fs::{CWD, Dir, Mode, OFlags, ResolveFlags, openat2};
-use wire::path::as_path;
 
 use crate::core::JobDetails;
 use crate::plan::job::JobPlan;
@@ -54,13 +53,13 @@ impl VisibleFiles {
 
         // Any job may name directories in place, even one that may not use `--host-tmp`.
         for path in in_place_directories(workspace).filter(|it| is_in_tmp(it)) {
-            if !is_user_of_cluster || workspace.shared.iter().any(|it| as_path(it) == path) {
+            if !is_user_of_cluster || workspace.shared.iter().any(|it| it == path) {
                 in_tmp.extend(path.canonicalize());
             }
         }
 
         // A sandbox covers these paths only if it mounts the workspace.
-        for path in workspace.hidden.iter().map(|it| as_path(it)) {
+        for path in &workspace.hidden {
             if !job.spec.project.is_copy && in_place_directory_of(workspace, path).is_some() {
                 visible.hidden.extend(path.canonicalize());
             }

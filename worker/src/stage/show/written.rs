@@ -16,7 +16,6 @@ use content::{DirectoryEntry, DirectoryHandle, SEALED_AT, write_tree};
 use node::remove::remove_tree;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
-use wire::job::RESERVED_PATH;
 use wire::path::as_path;
 use wire::{EntryTime, JobId};
 
@@ -54,7 +53,7 @@ impl WrittenInputs {
             fs::create_dir_all(staged.join("zg"))?;
             if let Some(base) = to.base {
                 let shared = self.directory.staged_files(base);
-                for place in [WORK_PLACE, WORKSPACE_PLACE].map(as_path) {
+                for place in [WORK_PLACE, WORKSPACE_PLACE] {
                     if shared.join(place).is_dir() {
                         link_tree(&shared.join(place), &staged.join(place))?;
                     }
@@ -62,7 +61,7 @@ impl WrittenInputs {
             }
             self.copy_inputs(to.id, &layout.files, &staged)?;
             for path in &layout.directories {
-                make_directories(&staged, as_path(path))?;
+                make_directories(&staged, path)?;
             }
             give(&staged, to.owner)?;
             if to.base.is_none() {
@@ -132,7 +131,7 @@ impl WrittenInputs {
         tree: &Tree<Vec<u8>>,
         listing: Option<&Listing>,
         to: &DirectoryEntry,
-        name: &[u8],
+        name: &Path,
         ahead: &mut FetchAhead<'_>,
     ) -> Result<(), InputError> {
         let open = |stored: &TreeFile| {
@@ -149,7 +148,7 @@ impl WrittenInputs {
             gate: &self.gate,
             open,
         };
-        write_tree(tree, &to.create_directory()?, as_path(name), &mut from)
+        write_tree(tree, &to.create_directory()?, name, &mut from)
     }
 
     fn write_input(&self, input: &InputFile, to: &DirectoryEntry) -> Result<(), InputError> {
@@ -190,7 +189,7 @@ impl WrittenInputs {
 
         let directory = self.directory.program(job.id);
         fs::create_dir(&directory)?;
-        let to = DirectoryHandle::open(&directory)?.entry(program_name(&job.spec))?;
+        let to = DirectoryHandle::open(&directory)?.entry(as_path(program_name(&job.spec)))?;
         let Some((file, input)) = input else {
             return Ok(
                 self.write_file(&to, 0o755, program_time(), |to| to.write_all(&job.program))?
@@ -246,8 +245,7 @@ fn make_directories(root: &Path, path: &Path) -> io::Result<()> {
 }
 
 /// Frees a path for an input.
-fn clear_way(root: &Path, path: &[u8]) -> io::Result<()> {
-    let path = as_path(path);
+fn clear_way(root: &Path, path: &Path) -> io::Result<()> {
     make_directories(root, path.parent().expect("an input has a name"))?;
     remove_tree(&root.join(path))
 }
@@ -283,14 +281,14 @@ fn protect_standard_input(job: &JobDetails, staged: &Path) -> io::Result<()> {
     };
     // A file among the visible inputs belongs to the user, who may change it in the working
     // directory.
-    if !input.path.starts_with(RESERVED_PATH) {
+    if input.role().is_file() {
         return Ok(());
     }
 
     // A crafted job can put a symlink from one of its trees at this path.
     let file = File::from(openat2(
         File::open(staged)?,
-        as_path(&input.path),
+        &*input.path,
         OFlags::RDONLY | OFlags::CLOEXEC,
         Mode::empty(),
         ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS,
@@ -315,7 +313,7 @@ mod tests {
         let mut spec = JobSpec::default();
         spec.inputs.stdin = Some(0);
         spec.inputs.files.push(Input {
-            path: b".zg/link".to_vec(),
+            path: ".zg/link".into(),
             ..Input::default()
         });
         let job = JobDetails::of_spec(JobId([1; 16]), 1, spec);

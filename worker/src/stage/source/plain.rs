@@ -1,13 +1,13 @@
 //! Plain inputs: the stored files and trees that a job names, and the files of its rows if it has
 //! no workspace.
 
-use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::sync::Arc;
 
 use content::SEALED_AT;
 use content::tree::{Entry, Tree};
 use job::FilePlace;
-use wire::job::{CHUNK_FILES_PATH, Input, TABLE_PATH};
+use wire::job::{Input, InputRole};
 use wire::path::{as_path, check_path};
 use wire::{EntryTime, FileId, bytes_text};
 
@@ -47,16 +47,17 @@ impl PlainInputs {
                     .map_err(|error| error.about(input.address))?;
             }
 
-            if input.path == CHUNK_FILES_PATH {
+            let role = InputRole::of(input.path.as_bytes());
+            if role == InputRole::ChunkFiles {
                 plain.chunk_files = Some(self.decode_tree(&input)?);
                 continue;
             }
-            if input.is_tree && input.path == WORK_PLACE {
+            if input.is_tree && *input.path == *WORK_PLACE {
                 let tree = self.decode_tree(&input)?;
                 let newest = tree.entries().iter().map(Entry::modified).max();
                 plain.modified = just_after(newest.unwrap_or_default());
             }
-            if !input.path.starts_with(TABLE_PATH) {
+            if !role.is_table() {
                 plain.files.push(input);
             }
         }
@@ -95,23 +96,21 @@ pub(crate) fn row_inputs(
     for wanted in run.local_inputs() {
         let tree = chunk_files.ok_or("the files of individual chunks are not staged")?;
         let path = run.values().argument(&wanted.path);
-        let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
+        let submit_dir = spec.command.base_dir();
         let place = FilePlace::of(&spec.project, submit_dir, as_path(&path));
 
         let to = match (&wanted.to, &place) {
             (Some(to), _) => place_of(&run.values().argument(to)),
-            (None, FilePlace::Inside(inner)) => {
-                [WORK_PLACE, b"/", inner.as_os_str().as_bytes()].concat()
-            }
+            (None, FilePlace::Inside(inner)) => Path::new(WORK_PLACE).join(inner).into(),
             (None, FilePlace::Outside(_)) => place.input_path(),
         };
-        if to == WORK_PLACE {
+        if to.as_os_str() == WORK_PLACE {
             return Err(format!("'{}' has no name", bytes_text(&path)).into());
         }
-        check_path(&to).map_err(InputError::lasting)?;
+        check_path(to.as_bytes()).map_err(InputError::lasting)?;
 
         let found = tree
-            .find_path(place.key().as_os_str().as_bytes())
+            .find_path(place.key())
             .and_then(|at| part_of(tree, at, to));
         files.push(
             found.ok_or_else(|| format!("'{}' was not sent with the job", bytes_text(&path)))?,

@@ -16,7 +16,7 @@ use job::{
     WriteOrder, check_distinct_paths, piece_of,
 };
 use parking_lot::Mutex;
-use wire::job::{RESERVED_PATH, ResultChunks, ResultInput, ResultTable};
+use wire::job::{InputRole, ResultChunks, ResultInput, ResultTable};
 use wire::path::{as_path, check_path};
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::Bundle;
@@ -151,8 +151,13 @@ impl JobResults {
             .into());
         }
         if !files.is_empty() {
-            let stored = job.spec.inputs.files.iter().map(|input| &input.path);
-            let paths = stored.chain(&*taken).map(Vec::as_slice);
+            let stored = job
+                .spec
+                .inputs
+                .files
+                .iter()
+                .map(|input| input.path.as_bytes());
+            let paths = stored.chain(taken.iter().map(Vec::as_slice));
             check_distinct_paths(paths.collect()).map_err(InputError::lasting)?;
         }
         Ok(files)
@@ -172,7 +177,7 @@ impl JobResults {
         if to.is_empty() != wanted.to.is_empty() {
             return Err(format!("'{}' is empty in this row", bytes_text(&wanted.to)).into());
         }
-        if to.starts_with(RESERVED_PATH) && !wanted.to.starts_with(RESERVED_PATH) {
+        if !InputRole::of(&to).is_file() && InputRole::of(&wanted.to).is_file() {
             let to = bytes_text(&to);
             return Err(format!("'{to}' is below .zg, which is reserved. Use another name").into());
         }

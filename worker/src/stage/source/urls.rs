@@ -16,7 +16,7 @@ use job::store::{STORES_VARIABLE, secret_name, store_line};
 use job::{ObjectList, RemoteObject, RowUrl, is_for_transfers};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use wire::job::{OBJECTS_PATH, STDIN_PATH};
+use wire::job::{InputRole, TablePart};
 use wire::path::check_path;
 use wire::secret::{SecretValue, SecretValues};
 use wire::{AccountId, FileId, Hash, JobId, Record, bytes_text};
@@ -135,7 +135,7 @@ impl Urls {
 
     /// Returns the job's list of objects, which is empty if the job has none.
     pub(crate) fn object_list(&self, job: &JobDetails) -> Result<ObjectList, InputError> {
-        let Some(position) = job.spec.input_at(OBJECTS_PATH) else {
+        let Some(position) = job.spec.input_with(InputRole::Table(TablePart::Objects)) else {
             return Ok(ObjectList::default());
         };
         let bytes = self
@@ -152,7 +152,7 @@ impl Urls {
     ) -> Result<Vec<InputFile>, InputError> {
         let mut files = Vec::new();
         for PlacedObject { to, object } in objects_of(run, list)? {
-            if to != STDIN_PATH {
+            if InputRole::of(&to) != InputRole::Stdin {
                 check_path(&to).map_err(InputError::lasting)?;
             }
             let Fetched { hash, length, .. } = self.fetch_once(run, &object, transfer)?;

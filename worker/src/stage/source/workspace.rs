@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use content::workspace::{CopyChoice, Found, LayerEntry, Workspace, WorkspaceNode};
-use wire::job::{ChunkInput, ROOT_PATH, WORK_DIRECTORY};
-use wire::path::{as_path, check_path};
+use wire::job::{ChunkInput, InputRole, WORK_DIRECTORY};
+use wire::path::{RelativePath, as_path, check_path};
 use wire::workspace::JobWorkspace;
 use wire::{Duration, EntryKind};
 
@@ -34,7 +34,7 @@ pub(crate) struct StagedWorkspace {
     /// The job's own layers.
     layers: Vec<Arc<InputTree>>,
     pub(crate) workspace: Workspace<TreeBytes>,
-    /// The position of the layer at `ROWS_LAYER_PATH`.
+    /// The position of the layer at `LayerKind::Rows`.
     pub(crate) rows_layer: Option<usize>,
     /// The mounted workspace; `None` if the workspace is copied.
     pub(crate) mounted: Option<Arc<MountedWorkspace>>,
@@ -61,7 +61,7 @@ impl Workspaces {
         let mut inputs = Vec::new();
         for (position, input) in job.spec.inputs.files.iter().enumerate() {
             if input.is_layer() {
-                inputs.push((stored_input(job, position), LayerRole::of(&input.path)));
+                inputs.push((stored_input(job, position), LayerRole::of(input.role())));
             }
         }
         let rows_layer = inputs.iter().position(|(_, role)| *role == LayerRole::Rows);
@@ -150,7 +150,7 @@ impl StagedWorkspace {
     pub(crate) fn published(&self, plan: &JobPlan) -> Option<PublishedInput> {
         let WorkspacePlace { place, path } = plan.mounted_workspace.clone()?;
         Some(PublishedInput {
-            path: place.into_os_string().into_encoded_bytes(),
+            path: place.into(),
             kind: InputKind::Workspace {
                 workspace: self.mounted.clone()?,
                 layers: self.layers.clone(),
@@ -167,10 +167,11 @@ impl StagedWorkspace {
         inputs: &mut [InputFile],
     ) -> Result<(), InputError> {
         for input in inputs {
-            let place = as_path(&input.path);
-            let in_work = place.strip_prefix(as_path(WORK_PLACE)).ok();
-            let outside = input.path.strip_prefix(ROOT_PATH).map(as_path);
-            let outside = outside.filter(|_| !plan.is_project_only);
+            let in_work = input.path.strip_prefix(WORK_PLACE).ok();
+            let outside = match InputRole::of(input.path.as_bytes()) {
+                InputRole::Mount(path) if !plan.is_project_only => Some(path),
+                _ => None,
+            };
 
             let path = match (in_work.zip(self.spec.directory()), outside) {
                 (Some((inner, directory)), _) => directory.join(inner),
@@ -190,7 +191,7 @@ impl StagedWorkspace {
     }
 
     /// The location of an input that replaces the workspace's entry at this path.
-    fn place(&self, plan: &JobPlan, path: &Path) -> Result<Vec<u8>, InputError> {
+    fn place(&self, plan: &JobPlan, path: &Path) -> Result<RelativePath, InputError> {
         let refused = |why: &str| format!("no input can be put at {}: {why}", path.display());
         let (parent, name) = path
             .parent()
@@ -226,7 +227,7 @@ impl StagedWorkspace {
     }
 
     /// Makes an input from the file or directory that a path resolves to. All of it must be stored.
-    fn input_at(&self, path: &Path, place: Vec<u8>) -> Result<InputFile, InputError> {
+    fn input_at(&self, path: &Path, place: RelativePath) -> Result<InputFile, InputError> {
         let (node, at) = self.find_stored(path)?;
         if self.workspace.entry(at).kind() != EntryKind::Directory {
             return part_of(self.workspace.tree(at), at.position, place)
@@ -274,7 +275,7 @@ impl StagedWorkspace {
 /// The absolute path of each file of a run's row, as it was typed.
 fn row_paths(run: &Chunk) -> impl Iterator<Item = (PathBuf, &ChunkInput)> {
     let spec = &run.job.spec;
-    let submit_dir = as_path(spec.command.submit_dir.as_deref().unwrap_or(b"/"));
+    let submit_dir = spec.command.base_dir();
     run.local_inputs().map(|wanted| {
         let path = run.values().argument(&wanted.path);
         (submit_dir.join(as_path(&path)), wanted)

@@ -1,7 +1,6 @@
 //! Selects the files of copy mode: the whole project, the job's inputs, and nothing else.
 
 use std::collections::BTreeSet;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use client::escape::quoted;
@@ -9,7 +8,9 @@ use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
 use job::can_be_covered;
-use wire::workspace::{JobWorkspace, LAYERS_PATH, ROWS_LAYER_PATH};
+use wire::job::LayerKind;
+use wire::path::UserPath;
+use wire::workspace::JobWorkspace;
 
 use super::{BUDGET, WorkspaceSelector};
 use crate::local::LocalInput;
@@ -48,9 +49,8 @@ impl WorkspaceSelector<'_> {
         self.store_inputs(inputs)?;
 
         // A chunk gets only its own files of the rows' layer, but the whole project.
-        let rows = self.add_layer(ROWS_LAYER_PATH, self.project_dir, None);
-        let path = [LAYERS_PATH, b"project-rows"].concat();
-        let of_project = self.add_layer(&path, self.project_dir, None);
+        let rows = self.add_layer(LayerKind::Rows, self.project_dir, None);
+        let of_project = self.add_layer(LayerKind::ProjectRows, self.project_dir, None);
         self.store_rows(rows, of_project)?;
         self.store_whole_project()?;
 
@@ -233,7 +233,7 @@ impl WorkspaceSelector<'_> {
     /// Adds what a worker needs to make the copy to the description of a workspace.
     pub(super) fn describe_copy(&mut self, workspace: &mut JobWorkspace, inputs: &[&LocalInput]) {
         for path in self.linked_in_copy(inputs) {
-            workspace.in_place.push(Text::from(path).0);
+            workspace.in_place.push(Text::from(path).0.into());
         }
         workspace.environments = self.relocated();
         self.selection.left_out = self.left_out_of_copy();
@@ -266,13 +266,12 @@ impl WorkspaceSelector<'_> {
     }
 
     /// The copied files and directories whose text is adapted to the path of the copy.
-    fn relocated(&self) -> Vec<Vec<u8>> {
+    fn relocated(&self) -> Vec<UserPath> {
         let mut paths = self.environments.clone();
         // The `.git` of a worktree is a file with the absolute path of its repository.
         if self.wanted.repository.is_some() {
             paths.push(self.project_dir.join(".git"));
         }
-        let paths = paths.iter();
-        paths.map(|it| it.as_os_str().as_bytes().to_vec()).collect()
+        paths.into_iter().map(UserPath::from).collect()
     }
 }

@@ -3,13 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use client::HINTS_LAYER_PATH;
-use client::escape::{printable, quoted};
+use client::escape::{printable_path, quoted};
 use client::report::{Failure, LISTED_MAX, listed};
 use client::request::Text;
 use content::reads::BYTECODE_DIRECTORY;
 use content::{Stamp, hash_bytes};
-use wire::workspace::{LAYERS_PATH, ROWS_LAYER_PATH, SOFTWARE_LAYER_PATH};
+use wire::job::LayerKind;
 
 use super::{BUDGET, WorkspaceSelector};
 use crate::local::LocalInput;
@@ -40,7 +39,7 @@ impl WorkspaceSelector<'_> {
 
         self.store_environments(&hints);
         self.store_inputs(inputs)?;
-        let rows = self.add_layer(ROWS_LAYER_PATH, self.project_dir, None);
+        let rows = self.add_layer(LayerKind::Rows, self.project_dir, None);
         self.store_rows(rows, rows)?;
         let left = self.store_project([&hints, &other_hints]);
         self.store_settings();
@@ -84,16 +83,15 @@ impl WorkspaceSelector<'_> {
         }
 
         if !self.scan[id].is_present {
-            let number = (self.layers.len() + 1).to_string();
-            let name = [SOFTWARE_LAYER_PATH, number.as_bytes()].concat();
-            let layer = self.add_layer(&name, &real, Some(shown));
+            let kind = LayerKind::Software(self.layers.len() + 1);
+            let layer = self.add_layer(kind, &real, Some(shown));
             self.scan.store_all(id, layer);
         }
         self.environments.push(real);
     }
 
     pub(super) fn store_inputs(&mut self, inputs: &[&LocalInput]) -> Result<(), Failure> {
-        let layer = self.add_layer(&[LAYERS_PATH, b"inputs"].concat(), self.project_dir, None);
+        let layer = self.add_layer(LayerKind::Inputs, self.project_dir, None);
         for input in inputs {
             let path = self.here.path.join(&input.path);
             if !self.is_in_place(&path) {
@@ -176,7 +174,7 @@ impl WorkspaceSelector<'_> {
         let is_repository = self.here.is_in_repository();
         let is_on_demand = !is_repository && self.mode.caller.is_attended();
         if !is_repository && !is_on_demand {
-            let directory = printable(self.project_dir.as_os_str().as_encoded_bytes());
+            let directory = printable_path(&self.project_dir);
             self.selection
                 .notes
                 .push(format!("storing the directory {directory} with the job"));
@@ -256,7 +254,7 @@ impl WorkspaceSelector<'_> {
             .earlier_projects
             .iter()
             .any(|tree| {
-                let found = tree.find_path(inner.as_os_str().as_encoded_bytes());
+                let found = tree.find_path(inner);
                 let Some(earlier) = found.map(|position| &tree.entries()[position]) else {
                     return false;
                 };
@@ -303,7 +301,7 @@ impl WorkspaceSelector<'_> {
             return;
         };
 
-        let layer = self.add_layer(&[LAYERS_PATH, b"settings"].concat(), home, None);
+        let layer = self.add_layer(LayerKind::Settings, home, None);
         for (_, inner) in shipped_rules().iter().filter(|it| it.0 == Rule::Send) {
             let path = home.join(inner);
             if let Some(id) = self.follow(&path)
@@ -443,7 +441,7 @@ impl WorkspaceSelector<'_> {
     /// which only fill the rest of the budget.
     fn store_hints(&mut self, hints: &Hints, others: &Hints) {
         let title = Some("files requested by earlier jobs".to_owned());
-        let layer = self.add_layer(HINTS_LAYER_PATH, self.project_dir, title);
+        let layer = self.add_layer(LayerKind::Hints, self.project_dir, title);
 
         for path in &hints.listed {
             if let Some(id) = self.find_hinted(path) {

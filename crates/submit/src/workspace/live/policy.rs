@@ -18,8 +18,7 @@ use node::Clock;
 use parking_lot::Mutex;
 use rustix::fs::FileType;
 use rustix::io::Errno;
-use wire::path::as_path;
-use wire::workspace::{JobWorkspace, SOFTWARE_LAYER_PATH};
+use wire::workspace::JobWorkspace;
 use wire::{Duration, Instant, JobId};
 
 use super::Notice;
@@ -81,7 +80,7 @@ impl LivePolicy {
     ) -> Result<Self, Failure> {
         let mut snapshot = Workspace::default();
         for (file, input) in draft.inputs.iter().zip(&draft.spec.inputs.files) {
-            if input.is_layer() && !input.path.starts_with(SOFTWARE_LAYER_PATH) {
+            if input.is_layer() && !input.role().is_software() {
                 snapshot.push(connection.layer(*file)?);
             }
         }
@@ -241,7 +240,7 @@ impl LivePolicy {
         };
 
         let mut inputs = self.workspace.inputs.iter();
-        let is_input = inputs.any(|input| path.starts_with(as_path(input)));
+        let is_input = inputs.any(|input| path.starts_with(input));
         let is_secret = path.symlink_metadata().is_ok_and(|it| is_secret(path, &it));
         if is_input
             || is_secret

@@ -2,12 +2,11 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use client::escape::printable;
+use client::escape::printable_path;
 use client::quantity::size_text;
 use client::report::Failure;
 use client::{ClientError, Connection, ReadError, json};
@@ -60,11 +59,7 @@ impl GetCommand {
         let value =
             json!({ "id": address.to_string(), "length": length, "path": path.to_string_lossy() });
         output.value("file", value, || {
-            format!(
-                "{} ({})",
-                printable(path.as_os_str().as_bytes()),
-                size_text(length)
-            )
+            format!("{} ({})", printable_path(&path), size_text(length))
         });
         Ok(0)
     }
@@ -82,11 +77,7 @@ fn get_tree(
     let mut value = json!({ "id": record.file.to_string(), "path": path.to_string_lossy() });
     value["tree"] = json::tree(&tree);
     output.value("file", value, || {
-        format!(
-            "{} ({})",
-            printable(path.as_os_str().as_bytes()),
-            json::tree_text(&tree)
-        )
+        format!("{} ({})", printable_path(&path), json::tree_text(&tree))
     });
     Ok(0)
 }

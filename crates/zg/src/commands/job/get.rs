@@ -9,7 +9,7 @@ use client::quantity::size_text;
 use client::report::{Failure, listed};
 use client::request::Text;
 use client::results::Selection;
-use client::{Connection, HINTS_LAYER_PATH, StoredProject, json};
+use client::{Connection, StoredProject, json};
 use job::is_url;
 use serde_json::json;
 use submit::download::{DownloadOptions, Summary, check_selection, download, submit_writes};
@@ -20,8 +20,8 @@ use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use terminal::prompt::confirm;
 use wire::ErrorCode;
+use wire::job::{InputRole, LayerKind};
 use wire::record::JobRecord;
-use wire::workspace::LARGE_FILES_LAYER_PATH;
 
 use crate::ui::directory::write_directory;
 use crate::ui::wait::wait_for_transfers;
@@ -188,9 +188,9 @@ fn deleted_parts(project: &StoredProject) -> BTreeSet<&'static str> {
 
     let mut parts = BTreeSet::new();
     for layer in &project.deleted_layers {
-        parts.insert(match &layer[..] {
-            LARGE_FILES_LAYER_PATH => "the project's files over 1 MiB",
-            HINTS_LAYER_PATH => REQUESTED,
+        parts.insert(match InputRole::of(layer.as_bytes()) {
+            InputRole::Layer(LayerKind::LargeFiles) => "the project's files over 1 MiB",
+            InputRole::Layer(LayerKind::Hints) => REQUESTED,
             _ => "files of --input or of the table",
         });
     }

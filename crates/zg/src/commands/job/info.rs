@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use client::escape::printable;
+use client::escape::{printable, printable_path};
 use client::explain::waiting;
 use client::quantity::{cpus_text, size_text};
 use client::{Connection, SentFiles, array_text, json};
@@ -151,7 +151,7 @@ fn sent_lines(sent: &[(PathBuf, u64, u64)]) -> Vec<(&'static str, String)> {
     for (path, count, bytes) in sent.iter().take(PLACES_MAX) {
         let name = if lines.is_empty() { "uploaded" } else { "" };
         let files = if *count == 1 { "file" } else { "files" };
-        let path = printable(path.as_os_str().as_encoded_bytes());
+        let path = printable_path(&path);
         let text = format!("{count} {files} ({}) from {path}", size_text(*bytes));
         lines.push((name, shortened(&text, VALUE_WIDTH_MAX)));
     }

@@ -62,7 +62,9 @@ pub fn list_results(
             let mut stdout = io::stdout().lock();
             for mut result in page {
                 if let Some(directory) = &directory {
-                    result.path = [directory, &b"/"[..], &result.path].concat();
+                    result.path = [directory, &b"/"[..], result.path.as_bytes()]
+                        .concat()
+                        .into();
                 }
                 if output.is_json() {
                     values.push(json::result(&result));
@@ -101,7 +103,7 @@ fn id(job: &JobRecord, result: &ResultEntry) -> String {
 /// Size, time and name of a result, as in `ls -l`.
 fn line(result: &ResultEntry) -> String {
     let entry = &result.entry;
-    let name = printable(&result.path);
+    let name = printable(result.path.as_bytes());
     let time = WallTime(entry.modified_ns / 1_000).rfc3339();
     // Omit fractions of a second.
     let time = time.get(..19).unwrap_or_default().replace('T', " ");

@@ -9,7 +9,7 @@ use content::tree::{EntryState, Tree, TreeWriter};
 use content::workspace::{CopyChoice, Workspace, WorkspaceNode};
 use sandbox::WORKSPACE;
 use wire::EntryKind;
-use wire::job::{JobSpec, ROOT_PATH};
+use wire::job::{InputRole, JobSpec};
 use wire::path::as_path;
 
 use super::StagedWorkspace;
@@ -24,8 +24,9 @@ use crate::stage::input_file::{InputFile, input_path, part_of};
 pub(crate) fn place_plain_inputs(spec: &JobSpec, inputs: &mut [InputFile]) {
     let paths = CopyPaths::new(spec, None);
     for input in inputs {
-        let path = input.path.strip_prefix(ROOT_PATH);
-        if let Some(place) = path.and_then(|path| paths.place_of(as_path(path))) {
+        if let InputRole::Mount(path) = InputRole::of(input.path.as_bytes())
+            && let Some(place) = paths.place_of(path)
+        {
             input.path = input_path(&place);
         }
     }
@@ -65,7 +66,7 @@ impl StagedWorkspace {
         let (top, place) = if moves_files(spec) {
             (Path::new("/"), input_path(Path::new(WORKSPACE)))
         } else {
-            (self.spec.project_dir()?, WORK_PLACE.to_vec())
+            (self.spec.project_dir()?, WORK_PLACE.into())
         };
         let top = workspace.find(top).node()?;
         let tree = CopyPaths::new(spec, Some(self.stored())).tree_of(&workspace, &top);
@@ -135,7 +136,7 @@ mod tests {
 
         let tree = CopyPaths::new(&a_spec(), None).tree_of(&workspace, &top);
         let tree = Tree::decode(tree).expect("a tree");
-        let at = tree.find_path(b"home/ann/p/nfs").expect("it was copied");
+        let at = tree.find_path("home/ann/p/nfs").expect("it was copied");
         assert_eq!(tree.target(&tree.entries()[at]), b"/home/ann/p/nfs");
     }
 }

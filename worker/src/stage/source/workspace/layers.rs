@@ -73,7 +73,10 @@ impl WorkspaceSource for JobSource {
 
         let input = |&file: &FileId| {
             let address = FileAddress { file, piece: None };
-            (InputFile::new(address, Vec::new()), LayerRole::Other)
+            (
+                InputFile::new(address, Default::default()),
+                LayerRole::Other,
+            )
         };
         let inputs = Vec::from_iter(news.layers.iter().map(input));
         let layers = self.layers.read(&self.job, &inputs)?;

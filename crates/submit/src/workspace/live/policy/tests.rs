@@ -69,7 +69,7 @@ impl Laptop {
             ..WorkspaceRecord::default()
         };
         let workspace = JobWorkspace {
-            inputs: vec![text("p/input").0],
+            inputs: vec![text("p/input").0.into()],
             ..JobWorkspace::default()
         };
         let mut rules = UserRules::default();

@@ -15,6 +15,7 @@ use submit::table::{Cells, LocalRows, RemoteRows};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::job::TableFactor;
+use wire::path::RelativePath;
 
 #[derive(Args)]
 pub struct JobCommandLine {
@@ -189,7 +190,7 @@ fn without_run_values(template: &[u8], names: &TemplateNames<'_>) -> Vec<u8> {
 #[derive(Default)]
 struct DryRun {
     /// The stored factors of that table, by their input paths.
-    factors: BTreeMap<Vec<u8>, Vec<u8>>,
+    factors: BTreeMap<RelativePath, Vec<u8>>,
 }
 
 impl DryRun {
