@@ -11,9 +11,10 @@
 pub(crate) mod chunk;
 pub(crate) mod command;
 pub(crate) mod container;
+pub(crate) mod copy_paths;
 mod environment;
 pub(crate) mod error;
-pub(crate) mod files;
+mod files;
 pub(crate) mod host;
 pub(crate) mod job;
 pub(crate) mod live;

@@ -8,7 +8,6 @@ mod docker;
 pub(crate) mod entering;
 pub(crate) mod error;
 pub(crate) mod files_helper;
-mod inputs;
 pub(crate) mod last_save;
 mod ports;
 pub(crate) mod record;

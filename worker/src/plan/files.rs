@@ -2,7 +2,7 @@
 //!
 //! Each `Layout` has a file of its own. Nothing that executes a plan knows which one it was.
 
-pub(crate) mod copy;
+mod copy;
 mod plain;
 mod workspace;
 
@@ -12,7 +12,6 @@ use sandbox::{
     BackendOrder, INPUT_DIRECTORY, Mount, OuterArea, Outputs, OverlayOrder, PROGRAM_DIRECTORY,
     RunFiles, SLOT, Source, WORKSPACE, WorkingDirectory, WorkspaceAreas,
 };
-use wire::job::JobSpec;
 use wire::workspace::JobWorkspace;
 
 use super::job::WorkLayer;
@@ -23,23 +22,18 @@ use super::planner::Planner;
 const CACHE: &str = ".cache";
 
 /// How the paths of a job's files relate to those on its user's computer.
-pub(super) trait Layout: Sync + std::fmt::Debug {
+trait Layout {
     /// What a sandbox mounts for the job.
     fn mounts(&self, planner: &Planner<'_>) -> Vec<Mount>;
 
     /// The locations in the slot of the files that belong at absolute paths.
     fn areas(&self, planner: &Planner<'_>) -> Option<WorkspaceAreas>;
-
-    /// True if the project directory appears at `/zg/work` and at its original paths.
-    fn keeps_paths(&self) -> bool {
-        true
-    }
 }
 
-pub(super) fn layout_of(spec: &JobSpec) -> &'static dyn Layout {
-    if copy::moves_files(spec) {
+fn layout_of(planner: &Planner<'_>) -> &'static dyn Layout {
+    if !planner.job_plan.keeps_paths {
         &copy::Moved
-    } else if spec.project.workspace.is_some() {
+    } else if planner.spec.project.workspace.is_some() {
         &workspace::Mounted
     } else {
         &plain::Plain
@@ -97,7 +91,7 @@ fn mounts(planner: &Planner<'_>) -> Vec<Mount> {
         return mounts;
     }
 
-    let mut own = plan.layout.mounts(planner);
+    let mut own = layout_of(planner).mounts(planner);
     // The jobs of other accounts get nothing of the machine.
     own.retain(|mount| !mount.source.is_of_host() || !planner.chunk.job.is_foreign);
     // Parents come before their children. The other paths of the project directory include whatever
@@ -124,14 +118,12 @@ fn host_entries(planner: &Planner<'_>) -> Vec<(String, String)> {
 }
 
 fn outputs(planner: &Planner<'_>) -> Outputs {
-    let Planner {
-        chunk, job_plan, ..
-    } = planner;
+    let chunk = planner.chunk;
     Outputs {
         directory: working_directory(planner),
         patterns: chunk.output_patterns(),
         project_dirs: project_dirs(planner),
-        workspace: job_plan.layout.areas(planner),
+        workspace: layout_of(planner).areas(planner),
         shared_inputs: planner.staged.shared_inputs.to_vec(),
         has_agent: chunk.roster.is_some(),
         skips_workspace: planner.spec.inputs.has_live_files,
@@ -152,7 +144,7 @@ fn working_directory(planner: &Planner<'_>) -> WorkingDirectory {
 fn project_dirs(planner: &Planner<'_>) -> Vec<PathBuf> {
     let plan = planner.job_plan;
     let mut paths = Vec::new();
-    if plan.layout.keeps_paths() {
+    if plan.keeps_paths {
         paths.extend(planner.spec.project.project_dir_paths().map(Path::to_owned));
         if plan.project_place.starts_with(WORKSPACE) {
             paths.push(Path::new(SLOT).join(&plan.project_place));

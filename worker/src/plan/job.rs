@@ -9,7 +9,7 @@ use wire::SandboxLevel;
 use wire::job::{InputRole, JobSpec, LayerKind};
 use wire::workspace::JobWorkspace;
 
-use super::files::{Layout, layout_of};
+use super::copy_paths::moves_files;
 use super::host::Host;
 use super::places::{in_subdirectory, project_place};
 use crate::core::JobDetails;
@@ -88,7 +88,8 @@ impl LiveFiles {
 #[derive(Clone, Debug)]
 pub(crate) struct JobPlan {
     pub(super) isolation: Isolation,
-    pub(super) layout: &'static dyn Layout,
+    /// True if the project directory appears at `/zg/work` and at its original paths.
+    pub(super) keeps_paths: bool,
     /// `None` if programs find no input files in their working directory, nor in a mount.
     pub(super) layer: Option<WorkLayer>,
     /// Where the workspace is mounted. If a job has one and this is `None`, its stored files become
@@ -119,7 +120,7 @@ impl Default for JobPlan {
     fn default() -> Self {
         Self {
             isolation: Isolation::None,
-            layout: layout_of(&JobSpec::default()),
+            keeps_paths: true,
             layer: None,
             mounted_workspace: None,
             live_files: LiveFiles::None,
@@ -139,7 +140,7 @@ impl JobPlan {
     pub(crate) fn new(job: &JobDetails, host: &Host) -> Self {
         let spec = &job.spec;
         let project = &spec.project;
-        let layout = layout_of(spec);
+        let keeps_paths = !moves_files(spec);
         let isolation = Isolation::of(spec, host);
         let is_confined = isolation.is_confined();
         let has_sandbox = matches!(isolation, Isolation::Sandbox(_));
@@ -147,7 +148,7 @@ impl JobPlan {
 
         let layer = shows_inputs(job).then_some(match isolation {
             // Only copies can be adapted to another path.
-            _ if !layout.keeps_paths() || !host.has_overlay => WorkLayer::Copies,
+            _ if !keeps_paths || !host.has_overlay => WorkLayer::Copies,
             Isolation::Sandbox(_) => WorkLayer::Overlay,
             _ if host.is_root => WorkLayer::MachineOverlay,
             Isolation::None | Isolation::Crun | Isolation::Docker => WorkLayer::Copies,
@@ -184,19 +185,19 @@ impl JobPlan {
         let original = project
             .project_dir
             .as_deref()
-            .filter(|_| has_sandbox && layout.keeps_paths());
+            .filter(|_| has_sandbox && keeps_paths);
 
         let workspace = project.workspace.as_ref().filter(|_| is_mounted);
         Self {
             isolation,
-            layout,
+            keeps_paths,
             layer,
             mounted_workspace: workspace.and_then(|workspace| place_in_mount(workspace, has_image)),
             live_files,
             lacks_mount: project.needs_mount(has_image) && !keeps_paths
                 || live_files.are_mounted() && !can_be_live,
             writes_inputs: job.has_files() && !reaches_mount,
-            has_chunk_inputs: has_chunk_inputs(spec, layout, is_mounted),
+            has_chunk_inputs: has_chunk_inputs(spec, keeps_paths, is_mounted),
             traces_machine: spec.cache.is_some() && !job.is_foreign && is_whole,
             is_project_only: has_image,
             project_place,
@@ -213,7 +214,7 @@ impl JobPlan {
 
     /// The directory below `/zg` at which programs find the project directory.
     pub(super) fn shown_project_place(&self) -> &Path {
-        if self.layout.keeps_paths() {
+        if self.keeps_paths {
             Path::new("work")
         } else {
             &self.project_place
@@ -269,10 +270,10 @@ fn place_in_mount(workspace: &JobWorkspace, has_image: bool) -> Option<Workspace
     })
 }
 
-fn has_chunk_inputs(spec: &JobSpec, layout: &dyn Layout, is_mounted: bool) -> bool {
+fn has_chunk_inputs(spec: &JobSpec, keeps_paths: bool, is_mounted: bool) -> bool {
     let mut files = spec.inputs.files.iter();
     let has_own_rows =
-        !layout.keeps_paths() && files.any(|it| it.role() == InputRole::Layer(LayerKind::Rows));
+        !keeps_paths && files.any(|it| it.role() == InputRole::Layer(LayerKind::Rows));
     let has_all_rows = spec.project.workspace.is_some() && !has_own_rows;
 
     let mut results = spec.inputs.results.iter();

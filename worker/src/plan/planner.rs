@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use wire::job::JobSpec;
 
 use super::chunk::Chunk;
-use super::files::copy::CopyPaths;
+use super::copy_paths::CopyPaths;
 use super::host::Host;
 use super::job::JobPlan;
 use super::places::in_subdirectory;

@@ -1,5 +1,7 @@
 //! One slot: its process, its current run, and the directories that its runs use one after another.
 
+mod inputs;
+
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::PathBuf;
@@ -11,8 +13,8 @@ use rustix::process::geteuid;
 use sandbox::{COPIED_DIRECTORIES, Group, SLOT_DIRECTORIES, STAMPS, SlotLink, slot_directory_mode};
 use wire::{Hash, Instant, JobId, NodeId, WallTime};
 
+use self::inputs::SlotInputs;
 use super::current_run::CurrentRun;
-use super::inputs::SlotInputs;
 use super::record::RunRecord;
 use super::{crun, docker};
 use crate::core::SlotIndex;
@@ -71,7 +73,7 @@ pub(crate) struct Slot {
     /// running and writing here.
     pub(crate) leftover_container: Option<Engine>,
     pub(crate) record: Option<RunRecord>,
-    pub(super) inputs: SlotInputs,
+    inputs: SlotInputs,
 }
 
 impl Slot {
@@ -181,7 +183,7 @@ impl Slot {
 
         let named = held_by_tree(&self.path, entries_max);
         Held {
-            bytes: named.bytes.saturating_sub(self.inputs.size()) + deleted.iter().sum::<u64>(),
+            bytes: named.bytes.saturating_sub(self.copy_size()) + deleted.iter().sum::<u64>(),
             inodes: named.inodes + deleted.len() as u64,
         }
     }

@@ -148,7 +148,7 @@ impl SlotPool {
 
     /// Bytes of the copies of inputs in all slots.
     pub(crate) fn copy_bytes(&self) -> u64 {
-        self.slots.values().map(|slot| slot.inputs.size()).sum()
+        self.slots.values().map(Slot::copy_size).sum()
     }
 
     /// Bytes that copiers are writing now.

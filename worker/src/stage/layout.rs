@@ -11,7 +11,7 @@ use super::input_file::{InputFile, input_path};
 use crate::core::JobDetails;
 use crate::host::directory::WORK_PLACE;
 use crate::mount::PublishedInput;
-use crate::plan::files::copy::moves_files;
+use crate::plan::copy_paths::moves_files;
 use crate::plan::places::place_in_workspace;
 
 /// Inputs with their paths relative to `Chunk::job_files`.

@@ -8,7 +8,6 @@ use wire::job::{InputRole, MountKind, WORK_DIRECTORY};
 use super::Layout;
 use crate::plan::planner::Planner;
 
-#[derive(Debug)]
 pub(super) struct Plain;
 
 impl Layout for Plain {

@@ -20,7 +20,6 @@ use crate::plan::places::{
 };
 use crate::plan::planner::Planner;
 
-#[derive(Debug)]
 pub(super) struct Mounted;
 
 impl Layout for Mounted {

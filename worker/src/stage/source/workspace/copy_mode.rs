@@ -1,4 +1,4 @@
-//! Builds the trees that a chunk gets in copy mode. `plan/files/copy.rs` decides where their files
+//! Builds the trees that a chunk gets in copy mode. `plan/copy_paths.rs` decides where their files
 //! are.
 
 use std::os::unix::ffi::OsStrExt;
@@ -14,7 +14,7 @@ use wire::path::as_path;
 
 use super::StagedWorkspace;
 use crate::host::directory::WORK_PLACE;
-use crate::plan::files::copy::{CopyPaths, moves_files};
+use crate::plan::copy_paths::{CopyPaths, moves_files};
 use crate::plan::places::{in_place_directories, own_roots, place_in_workspace};
 use crate::plan::workspace::TreeBytes;
 use crate::stage::input_file::{InputFile, input_path, part_of};
@@ -126,7 +126,7 @@ fn symlink_layer(path: &Path) -> Tree<TreeBytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::files::copy::tests::a_spec;
+    use crate::plan::copy_paths::tests::a_spec;
 
     #[test]
     fn a_shared_directory_becomes_a_symlink() {

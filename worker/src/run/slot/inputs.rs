@@ -10,7 +10,7 @@ use std::sync::Arc;
 use sandbox::BackendOrder;
 use wire::JobId;
 
-use super::slot::Slot;
+use super::Slot;
 use crate::host::sweep::Sweeper;
 use crate::stage::chunk_run::ChunkRun;
 use crate::stage::staged::StagedJob;
@@ -35,14 +35,6 @@ pub(super) enum SlotInputs {
 }
 
 impl SlotInputs {
-    /// The disk usage of the copies, in bytes.
-    pub(super) fn size(&self) -> u64 {
-        match self {
-            Self::Copies { size, .. } => *size,
-            Self::None | Self::Overlay(_) => 0,
-        }
-    }
-
     pub(super) fn own_paths(&self) -> &[PathBuf] {
         match self {
             Self::Copies { own_paths, .. } => own_paths,
@@ -65,6 +57,14 @@ impl Slot {
 
     pub(crate) fn has_copy(&self) -> bool {
         matches!(self.inputs, SlotInputs::Copies { .. })
+    }
+
+    /// The disk usage of the slot's copy, in bytes.
+    pub(crate) fn copy_size(&self) -> u64 {
+        match self.inputs {
+            SlotInputs::Copies { size, .. } => size,
+            SlotInputs::None | SlotInputs::Overlay(_) => 0,
+        }
     }
 
     /// Makes the next cleaning empty the working directory.
