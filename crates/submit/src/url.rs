@@ -282,7 +282,7 @@ fn store_bytes(
             file: staged.file,
             piece: None,
         },
-        path: path.into(),
+        path,
         is_executable: false,
         modified_ns: None,
     })

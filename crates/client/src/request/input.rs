@@ -285,7 +285,7 @@ fn push(draft: &mut JobDraft, staged: Staged, path: RelativePath, executable: bo
         hash,
         file_length: length,
         piece,
-        path: path.into(),
+        path,
         executable,
         is_tree,
         modified_ns: None,

@@ -10,6 +10,7 @@ use wire::EntryKind;
 use super::manifest::components;
 use crate::area::{Area, WorkArea, is_same_file};
 use crate::backend::Changes;
+use crate::protocol::outputs::WorkspaceAreas;
 use crate::protocol::pack::PackOrder;
 
 pub(super) const PYTHON_CACHE: &str = "__pycache__";
@@ -24,6 +25,10 @@ pub(super) struct Leftovers<'a> {
 }
 
 impl<'a> Leftovers<'a> {
+    fn workspace(&self) -> Option<&'a WorkspaceAreas> {
+        self.order.files.outputs.workspace.as_ref()
+    }
+
     pub(super) fn work_area(&self, area: &Area) -> Option<&'a WorkArea> {
         let mut areas = self.areas.iter().copied();
         areas.find(|work| std::ptr::eq(&work.changes, area))
@@ -45,21 +50,14 @@ impl<'a> Leftovers<'a> {
 
     /// Returns the hidden path that contains this name, if there is one.
     pub(super) fn hidden_path(&self, area: &Area, name: &[u8]) -> Option<&'a Path> {
-        let workspace = self.order.files.outputs.workspace.as_ref()?;
-        workspace.hidden_path(&area.origin_of(name)?)
+        self.workspace()?.hidden_path(&area.origin_of(name)?)
     }
 
     /// True for a part of a workspace that is never kept. See `WorkspaceAreas::drops`.
     pub(super) fn is_dropped(&self, area: &Area, name: &[u8]) -> bool {
         let inputs = self.work_area(area).and_then(|work| work.inputs.as_ref());
 
-        let workspace = self
-            .order
-            .files
-            .outputs
-            .workspace
-            .as_ref()
-            .zip(area.origin_of(name));
+        let workspace = self.workspace().zip(area.origin_of(name));
         workspace.is_some_and(|(workspace, path)| workspace.drops(&path, name, inputs))
     }
 
@@ -75,13 +73,7 @@ impl<'a> Leftovers<'a> {
             return false;
         };
 
-        let workspace = self
-            .order
-            .files
-            .outputs
-            .workspace
-            .as_ref()
-            .zip(area.origin_of(name));
+        let workspace = self.workspace().zip(area.origin_of(name));
         let is_directory = |inputs: &Area| inputs.metadata(name).is_ok_and(|it| it.is_dir());
         workspace.is_some_and(|(workspace, path)| workspace.leads_to_place(&path))
             || work.inputs.as_ref().is_some_and(is_directory)

@@ -363,7 +363,7 @@ impl LocalResults {
                 "warning: {} also has files that are not results of job {}: {}",
                 quoted(&self.path),
                 self.number,
-                listed(paths.map(|path| printable_path(&path)))
+                listed(paths.map(|path| printable_path(path)))
             ));
         }
     }
@@ -460,5 +460,5 @@ fn foreign_worker(
 fn shown(path: &Path) -> String {
     let here = std::env::current_dir().unwrap_or_default();
     let short = path.strip_prefix(here).unwrap_or(path);
-    printable_path(&short)
+    printable_path(short)
 }

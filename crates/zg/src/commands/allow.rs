@@ -211,7 +211,7 @@ fn print_rules(output: &Output, rules: &UserRules, detected: &[PathBuf], with_de
     for path in detected.iter().filter(|path| !has_rule(path)) {
         let rule = Rule::Shared.word();
         values.push(json!({ "rule": rule, "path": path.to_string_lossy(), "is_detected": true }));
-        let path = printable_path(&path);
+        let path = printable_path(path);
         rows.push(vec![format!("{rule} (detected)"), path]);
     }
 

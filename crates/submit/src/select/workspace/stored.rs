@@ -174,7 +174,7 @@ impl WorkspaceSelector<'_> {
         let is_repository = self.here.is_in_repository();
         let is_on_demand = !is_repository && self.mode.caller.is_attended();
         if !is_repository && !is_on_demand {
-            let directory = printable_path(&self.project_dir);
+            let directory = printable_path(self.project_dir);
             self.selection
                 .notes
                 .push(format!("storing the directory {directory} with the job"));

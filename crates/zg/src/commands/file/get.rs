@@ -77,7 +77,7 @@ fn get_tree(
     let mut value = json!({ "id": record.file.to_string(), "path": path.to_string_lossy() });
     value["tree"] = json::tree(&tree);
     output.value("file", value, || {
-        format!("{} ({})", printable_path(&path), json::tree_text(&tree))
+        format!("{} ({})", printable_path(path), json::tree_text(&tree))
     });
     Ok(0)
 }

@@ -151,7 +151,7 @@ fn sent_lines(sent: &[(PathBuf, u64, u64)]) -> Vec<(&'static str, String)> {
     for (path, count, bytes) in sent.iter().take(PLACES_MAX) {
         let name = if lines.is_empty() { "uploaded" } else { "" };
         let files = if *count == 1 { "file" } else { "files" };
-        let path = printable_path(&path);
+        let path = printable_path(path);
         let text = format!("{count} {files} ({}) from {path}", size_text(*bytes));
         lines.push((name, shortened(&text, VALUE_WIDTH_MAX)));
     }
