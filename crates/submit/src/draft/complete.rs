@@ -177,7 +177,8 @@ fn with_spelled_out_replace(mut request: JobRequest, names: &TemplateNames<'_>) 
     let inputs = inputs.filter(|word| FutureResults::parse(word).is_none());
     let mut others = request.command.iter().chain(&request.shell).chain(inputs);
     let is_used = others.any(|word| replace.is_in(&word.0));
-    let is_spelled_out = |word: &Text| Text::from(&*placeholder).is_in(&word.0);
+    let spellings = [&*placeholder, "{#}"].map(Text::from);
+    let is_spelled_out = |word: &Text| spellings.iter().any(|spelling| spelling.is_in(&word.0));
     if !is_used && request.input.iter().any(is_spelled_out) {
         request.replace = None;
     }
