@@ -49,6 +49,18 @@ def test_a_copy_has_the_project_and_the_inputs_and_all_else_is_the_workers(clust
     cluster.workers[0].clear_data_dirs()
 
 
+@pytest.mark.kinds("rootless", ci=["bare"])
+def test_a_copy_loses_neither_unselected_nor_write_protected_files(ann, copy):
+    ann.write({"raw.csv": "1\n", "out/a/old": "", "kept": "1\n", "../rows/a": "1\n"})
+    ann.ok("chmod 444 kept ../rows/a")
+
+    script = "gzip raw.csv; rm out/a/old; touch out/new"
+    ann.ok(f"zg run {copy} --output out --get . --shell '{script}'")
+    ann.ok("ls raw.*; find out | sort", "raw.csv\nout\nout/a\nout/new\n")
+
+    ann.ok(f"zg run {copy} --each-file '../rows/*' -- stat -c %a kept {{file}}", "444\n444\n")
+
+
 @pytest.mark.kinds("bare", slow=["rootless"])
 def test_a_program_in_the_home_and_outside_the_copy_is_refused_at_once(ann, copy):
     ann.write({"../.local/bin/tool": "#!/bin/sh\necho mine\n"})

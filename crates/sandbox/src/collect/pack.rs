@@ -133,7 +133,7 @@ pub(super) fn pack(
             &written,
             &mut manifest,
         );
-        let deleted = [finder.deleted, written.deleted.clone()].concat();
+        let deleted = finder.deleted;
         let shadowed = finder.shadowed;
         writer.copy_outputs(finder.found.into_values().collect(), b"", &mut manifest);
         if order.scope.is_checkpoint() {
@@ -275,6 +275,9 @@ fn find<'a, 'm>(
         {
             finder.add_all(area);
         }
+        finder.deleted.extend_from_slice(&written.deleted);
+    } else if let Some(work) = work {
+        finder.add_deleted_in_found(work, &written.deleted);
     }
 
     note_hidden(&finder.hidden, finder.manifest);

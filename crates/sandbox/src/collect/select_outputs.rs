@@ -81,6 +81,20 @@ impl<'a> Finder<'a, '_> {
         is_matched
     }
 
+    /// Adds those of the deleted workspace paths whose directory in `area` is an output. An overlay
+    /// shows no others, because only such directories are searched for its marks.
+    pub(super) fn add_deleted_in_found(&mut self, area: &Area, paths: &[PathBuf]) {
+        for path in paths {
+            if let Some(origin) = &area.origin
+                && let Some(name) = path.strip_prefix(origin).ok().and_then(Path::parent)
+                && let Some(directory) = self.found.get(name.as_os_str().as_bytes())
+                && std::ptr::eq(directory.area, area)
+            {
+                self.deleted.push(path.clone());
+            }
+        }
+    }
+
     /// True for an input directory that the run has left nothing in. The overlay may have copied it
     /// up for an earlier chunk.
     fn is_bare(&self, area: &Area, name: &[u8]) -> bool {

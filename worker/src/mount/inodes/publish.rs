@@ -57,8 +57,7 @@ impl InodeTable {
                     modified,
                 } => {
                     own.files.insert(content.file);
-                    // As in a tree, the owner can write to it through the overlay.
-                    self.file_inode(content, mode | 0o600, modified)
+                    self.file_inode(content, mode, modified)
                 }
                 InputKind::Directory => {
                     let place = self.descend(&mut root, path.as_bytes());

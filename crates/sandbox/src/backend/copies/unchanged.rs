@@ -56,9 +56,10 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Returns true if all entries are unchanged.
+    /// Returns true if all entries are unchanged, and none was deleted.
     fn visit_directory(&mut self, directory: &[u8]) -> io::Result<bool> {
         let names: BTreeSet<Vec<u8>> = self.work.names(directory)?.collect::<io::Result<_>>()?;
+        let deleted_before = self.deleted.len();
         if let Some(inputs) = self.inputs.filter(|_| self.work.origin.is_some()) {
             let before = inputs.names(directory).into_iter().flatten().flatten();
             for name in before.filter(|name| !names.contains(name)) {
@@ -67,7 +68,7 @@ impl Search<'_> {
             }
         }
 
-        let mut are_unchanged = true;
+        let mut are_unchanged = self.deleted.len() == deleted_before;
         for name in names {
             check_time()?;
             let path = joined(directory, &name);
