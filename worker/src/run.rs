@@ -178,7 +178,7 @@ impl RunState {
 
         self.slots.current(index).packing = Packing {
             user: start.user.clone(),
-            files: start.files.clone(),
+            files: start.files.without_mounts(),
             may_be_in_slot: plan.may_pack_in_slot,
         };
         Ok(start)

@@ -36,6 +36,16 @@ pub struct RunFiles {
 }
 
 impl RunFiles {
+    /// The part that the packer needs. Sending the mounts again would slow down short chunks.
+    pub fn without_mounts(&self) -> Self {
+        Self {
+            inputs: self.inputs.clone(),
+            backend: self.backend.clone(),
+            outputs: self.outputs.clone(),
+            ..Self::default()
+        }
+    }
+
     /// True if both runs see the same files through the same mounts.
     pub(crate) fn has_mounts_of(&self, other: &Self) -> bool {
         self.inputs == other.inputs

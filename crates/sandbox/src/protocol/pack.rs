@@ -18,7 +18,7 @@ pub struct PackOrder {
     pub user: Option<Credentials>,
     #[bilrost(3)]
     pub scope: PackScope,
-    /// The files of the run. The slot process that has started it may have died.
+    /// See `RunFiles::without_mounts`. The slot process that has started the run may have died.
     #[bilrost(4)]
     pub files: RunFiles,
     /// The pack to create, as a path on the machine.
