@@ -157,7 +157,7 @@ impl JobPlan {
         let can_mount = host.has_mount && layer != Some(WorkLayer::Copies) && is_confined;
         let is_mounted = project.workspace.is_some() && can_mount && !project.is_copy;
         let is_whole = is_mounted && !has_image;
-        let keeps_paths = is_confined && (is_mounted || project.workspace.is_none());
+        let shows_original_paths = is_confined && (is_mounted || project.workspace.is_none());
 
         // A non-root worker's mount is in a namespace that only sandboxes enter.
         let reaches_mount = host.directory.mount.is_some() && (is_confined || host.is_root);
@@ -194,7 +194,7 @@ impl JobPlan {
             layer,
             mounted_workspace: workspace.and_then(|workspace| place_in_mount(workspace, has_image)),
             live_files,
-            lacks_mount: project.needs_mount(has_image) && !keeps_paths
+            lacks_mount: project.needs_mount(has_image) && !shows_original_paths
                 || live_files.are_mounted() && !can_be_live,
             writes_inputs: job.has_files() && !reaches_mount,
             has_chunk_inputs: has_chunk_inputs(spec, keeps_paths, is_mounted),
