@@ -12,9 +12,6 @@ use wire::{EntryKind, EntryTime, FileId, Hash};
 use crate::plan::workspace::TreeBytes;
 use neighbours::Neighbours;
 
-/// The owner of a plain input may always change it, through the overlay.
-pub(crate) const PLAIN_FILE_BITS: u32 = 0o600;
-
 /// The attributes of a visible file or directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Attr {
@@ -69,8 +66,6 @@ pub struct InputTree {
     /// Positions of the entries that are stored as files of their own.
     pub(super) large: Vec<u32>,
     role: LayerRole,
-    /// Permission bits that are added to those of each file.
-    granted: u32,
     pub(super) neighbours: Mutex<Neighbours>,
 }
 
@@ -109,7 +104,6 @@ impl InputTree {
             file,
             large: large.map(|(at, _)| at as u32).collect(),
             role: LayerRole::Other,
-            granted: PLAIN_FILE_BITS,
             neighbours: Mutex::new(Neighbours::new(&tree, LayerRole::Other)),
             tree,
         })
@@ -127,14 +121,9 @@ impl InputTree {
             file,
             large: Vec::new(),
             role,
-            granted: 0,
             neighbours: Mutex::new(Neighbours::new(&tree, role)),
             tree,
         })
-    }
-
-    pub(crate) fn granting(self, granted: u32) -> Self {
-        Self { granted, ..self }
     }
 
     pub fn file(&self) -> FileId {
@@ -188,11 +177,11 @@ impl InputTree {
 
     pub(super) fn attr(&self, entry: &Entry, inode: u64) -> Attr {
         let is_directory = entry.kind() == EntryKind::Directory;
-        // A workspace keeps the user's own permissions.
-        let granted = if is_directory && !self.tree.is_layer() {
-            0o700
-        } else {
-            self.granted
+        // As with written inputs, the owner may always read a plain input and use its directories.
+        let granted = match self.tree.is_layer() {
+            true => 0,
+            false if is_directory => 0o700,
+            false => 0o400,
         };
 
         Attr {

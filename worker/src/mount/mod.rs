@@ -29,7 +29,7 @@ use crate::plan::workspace::TreeBytes;
 pub mod fetcher;
 mod files;
 mod inodes;
-pub(crate) mod input;
+mod input;
 mod keeper;
 mod kernel;
 pub mod listing;

@@ -11,7 +11,6 @@ use wire::{EntryKind, EntryTime, FileAddress, FileId, Hash};
 
 use crate::core::JobDetails;
 use crate::host::directory::place_of;
-use crate::mount::input::PLAIN_FILE_BITS;
 use crate::mount::listing::Listing;
 
 /// An input file of a job, or a piece of one.
@@ -25,8 +24,6 @@ pub(crate) struct InputFile {
     pub(crate) path: RelativePath,
     /// Permission bits of a file.
     pub(crate) mode: u32,
-    /// Permission bits that the mount adds to those of each file.
-    pub(crate) granted: u32,
     /// The file's modification time; `None` = `StagedJob::modified`.
     pub(crate) modified: Option<EntryTime>,
     pub(crate) is_tree: bool,
@@ -47,7 +44,6 @@ impl InputFile {
             file_length: None,
             path,
             mode: 0o644,
-            granted: PLAIN_FILE_BITS,
             modified: None,
             is_tree: false,
             tree: None,
@@ -82,16 +78,6 @@ impl InputFile {
             file_length: Some(length),
             ..Self::new(FileAddress { file, piece: None }, path)
         }
-    }
-
-    /// Makes the input a part of a workspace's copy, in which write-protected files stay so.
-    pub(crate) fn with_own_modes(mut self) -> Self {
-        self.granted = 0o400;
-        // The mount shares the inodes of trees with the same id.
-        if self.tree.is_some() {
-            self.address.file = FileId::of(hash_bytes(&self.address.file.0));
-        }
-        self
     }
 
     /// A request for the input's whole stored file.
@@ -129,7 +115,6 @@ pub(crate) fn stored_input(job: &JobDetails, position: usize) -> InputFile {
             file_length: (!input.hash.is_nil()).then_some(input.file_length),
             path: place_of(input.path.as_bytes()),
             mode: if input.executable { 0o755 } else { 0o644 },
-            granted: PLAIN_FILE_BITS,
             modified: input.modified_ns.map(EntryTime::of_nanoseconds),
             is_tree: input.is_tree,
             tree: None,

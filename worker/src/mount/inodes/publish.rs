@@ -57,7 +57,7 @@ impl InodeTable {
                     modified,
                 } => {
                     own.files.insert(content.file);
-                    self.file_inode(content, mode, modified)
+                    self.file_inode(content, mode | 0o400, modified)
                 }
                 InputKind::Directory => {
                     let place = self.descend(&mut root, path.as_bytes());

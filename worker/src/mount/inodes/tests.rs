@@ -41,7 +41,7 @@ fn a_tree() -> InputTree {
     let whole_file = to.add_stored(Hash([9; 32]), PACKED_SIZE_MAX + 1);
     to.open_directory(0);
     let deep = to.add_directory(b"d", 51, 0o755);
-    let empty = to.add_file(b"empty", 52, 0o644, 0);
+    let empty = to.add_file(b"empty", 52, 0o444, 0);
     let large = to.add_file(b"large", 54, 0o755, PACKED_SIZE_MAX + 1);
     to.add_symlink(b"link", 53, b"d/small");
     let small = to.add_file(b"small", 55, 0o644, 7);
@@ -244,6 +244,25 @@ fn the_inputs_of_a_chunk_replace_the_inputs_of_its_job_without_changing_them() {
         at(JOB, "u/d").inode,
         "a directory has only one parent"
     );
+}
+
+#[test]
+fn write_protected_inputs_stay_so() {
+    let mut single = file(b"x", 1);
+    if let InputKind::File { mode, .. } = &mut single.kind {
+        *mode = 0o555;
+    }
+    let tree = PublishedInput {
+        path: "t".into(),
+        kind: InputKind::Tree(Arc::new(a_tree())),
+    };
+    let mut inodes = InodeTable::new(0, 0);
+    inodes
+        .publish(JOB, 0, None, vec![tree, single])
+        .expect("it has no base");
+
+    let mode = |path| find(&inodes, &inputs(JOB, path)).map(|attr| attr.mode);
+    assert_eq!([mode("t/empty"), mode("x")], [Some(0o444), Some(0o555)]);
 }
 
 #[test]

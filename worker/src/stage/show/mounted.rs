@@ -102,10 +102,10 @@ impl MountedInputs {
             let bytes = self.files.read_tree(input)?;
             let tree = InputTree::decode(file, TreeBytes(Arc::new(bytes)))
                 .map_err(|error| error.to_string())?;
-            return Ok(InputKind::Tree(Arc::new(tree.granting(input.granted))));
+            return Ok(InputKind::Tree(Arc::new(tree)));
         }
 
-        let mode = input.mode | input.granted;
+        let mode = input.mode;
         let modified = input.modified.unwrap_or_default();
         if input.file_length == Some(0) {
             return Ok(InputKind::File {

@@ -70,7 +70,7 @@ impl StagedWorkspace {
         };
         let top = workspace.find(top).node()?;
         let tree = CopyPaths::new(spec, Some(self.stored())).tree_of(&workspace, &top);
-        Some(InputFile::of_tree(tree, place).with_own_modes())
+        Some(InputFile::of_tree(tree, place))
     }
 
     /// The copies of a row's file or directory that only its own chunk gets. If the path is a
@@ -100,7 +100,7 @@ impl StagedWorkspace {
                 copies.extend(part_of(self.workspace.tree(at), at.position, place));
             }
         }
-        copies.into_iter().map(InputFile::with_own_modes).collect()
+        copies
     }
 }
 
