@@ -92,6 +92,12 @@ pub fn expect_images_run(dev: &Dev, executor: &str) {
         "its own command\n"
     );
 
+    // The container's `/tmp` is deleted, so a symlink into it is replaced by its target.
+    let script = "echo kept > /tmp/file; busybox ln -s /tmp/file link";
+    dev.zg(&["run", "--image", "image.tar", "--", "sh", "-c", script])
+        .expect_success();
+    assert_eq!(dev.zg(&["job", "cat", "last/link"]).text(), "kept\n");
+
     let script = "cd /sys/fs/cgroup; cd memory; for name in memory.max memory.limit_in_bytes; do
         echo 1 > $name; cat $name; done; busybox mkdir new; busybox find . -type d";
     for (memory, limit) in [("100MiB", "104857600\n.\n"), ("50MiB", "52428800\n.\n")] {

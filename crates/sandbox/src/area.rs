@@ -68,11 +68,12 @@ pub(crate) enum SymlinkScope {
         roots: Vec<PathBuf>,
     },
     /// Beneath `base`, in which the area has the path `area`. The program saw `base` at the path
-    /// `seen`.
+    /// `seen`. With `has_tmp`, it saw `base/tmp` at `/tmp`.
     Beneath {
         base: OwnedFd,
         area: PathBuf,
         seen: PathBuf,
+        has_tmp: bool,
     },
 }
 
@@ -316,7 +317,10 @@ impl Area {
                 flags,
                 ResolveFlags::NO_MAGICLINKS,
             ),
-            SymlinkScope::Beneath { base, area, seen } => {
+            SymlinkScope::Beneath { base, area, seen, has_tmp } => {
+                let is_in_tmp = *has_tmp && target.starts_with("/tmp");
+                let seen = if is_in_tmp { Path::new("/") } else { seen };
+
                 // Without a sandbox, the program saw the real path.
                 let in_base = target
                     .strip_prefix(seen)

@@ -127,6 +127,7 @@ fn outputs(planner: &Planner<'_>) -> Outputs {
         shared_inputs: planner.staged.shared_inputs.to_vec(),
         has_agent: chunk.roster.is_some(),
         skips_workspace: planner.spec.inputs.has_live_files,
+        has_own_tmp: planner.staged.image.is_some(),
     }
 }
 

@@ -131,6 +131,7 @@ pub(super) fn slot_area(
             base: base.try_clone()?,
             area: place.into(),
             seen: SLOT.into(),
+            has_tmp: outputs.has_own_tmp,
         }
     };
 
@@ -173,6 +174,7 @@ fn beneath(directory: &OwnedFd, seen: &Path) -> io::Result<SymlinkScope> {
         base: directory.try_clone()?,
         area: PathBuf::new(),
         seen: seen.into(),
+        has_tmp: false,
     })
 }
 

@@ -29,6 +29,9 @@ pub struct Outputs {
     /// True if the workspace stands for the client's live files, so that nothing in it is a result.
     #[bilrost(8)]
     pub skips_workspace: bool,
+    /// True in a container, whose `/tmp` is `/zg/tmp`.
+    #[bilrost(9)]
+    pub has_own_tmp: bool,
 }
 
 impl Outputs {
