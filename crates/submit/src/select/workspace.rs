@@ -279,6 +279,13 @@ impl WorkspaceSelector<'_> {
         found.filter(|id| !self.scan[*id].is_hidden && self.contains(&self.scan[*id].path))
     }
 
+    /// The entry of the project, and that of its repository if it is a worktree.
+    fn follow_project(&mut self) -> Option<(EntryId, Option<EntryId>)> {
+        let project = self.follow(self.here.project.as_ref()?)?;
+        let repository = self.wanted.repository.as_ref();
+        Some((project, repository.and_then(|path| self.follow(path))))
+    }
+
     /// Lists a directory, or its nearest existing ancestor, unless that needs consent.
     fn list(&mut self, directory: &Path) {
         let mut above = directory.ancestors();

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use client::escape::quoted;
 use client::quantity::size_text;
 use client::report::Failure;
-use client::request::Text;
 use job::can_be_covered;
 use wire::job::LayerKind;
 use wire::path::UserPath;
@@ -170,19 +169,9 @@ impl WorkspaceSelector<'_> {
     }
 
     fn store_whole_project(&mut self) -> Result<(), Failure> {
-        let wanted = self.wanted;
-        let Some(project) = self
-            .here
-            .project
-            .as_ref()
-            .and_then(|path| self.follow(path))
-        else {
+        let Some((project, repository)) = self.follow_project() else {
             return Ok(());
         };
-        let repository = wanted
-            .repository
-            .as_ref()
-            .and_then(|path| self.follow(path));
 
         let parts = divide(
             &mut self.scan,
@@ -233,7 +222,7 @@ impl WorkspaceSelector<'_> {
     /// Adds what a worker needs to make the copy to the description of a workspace.
     pub(super) fn describe_copy(&mut self, workspace: &mut JobWorkspace, inputs: &[&LocalInput]) {
         for path in self.linked_in_copy(inputs) {
-            workspace.in_place.push(Text::from(path).0.into());
+            workspace.in_place.push(path.into());
         }
         workspace.environments = self.relocated();
         self.selection.left_out = self.left_out_of_copy();

@@ -149,20 +149,10 @@ impl WorkspaceSelector<'_> {
         let layer = self.add_project_layer();
         self.store_named(layer);
 
-        let wanted = self.wanted;
-        let Some(project) = self
-            .here
-            .project
-            .as_ref()
-            .and_then(|path| self.follow(path))
-        else {
+        let Some((project, repository)) = self.follow_project() else {
             self.store_modules(layer);
             return Vec::new();
         };
-        let repository = wanted
-            .repository
-            .as_ref()
-            .and_then(|path| self.follow(path));
         let bytes_max = if stores_little { BUDGET } else { u64::MAX };
         let parts = divide(&mut self.scan, project, repository, directory, bytes_max);
 
