@@ -50,7 +50,7 @@ pub(super) fn variables(planner: &Planner<'_>) -> Vec<OsString> {
         }
     }
 
-    if !planner.job_plan.keeps_paths
+    if planner.job_plan.moves_files
         && let Some(home) = planner.workspace_home()
     {
         variables.set_path("HOME", &home);

@@ -31,7 +31,7 @@ trait Layout {
 }
 
 fn layout_of(planner: &Planner<'_>) -> &'static dyn Layout {
-    if !planner.job_plan.keeps_paths {
+    if planner.job_plan.moves_files {
         &copy::Moved
     } else if planner.spec.project.workspace.is_some() {
         &workspace::Mounted
@@ -145,7 +145,7 @@ fn working_directory(planner: &Planner<'_>) -> WorkingDirectory {
 fn project_dirs(planner: &Planner<'_>) -> Vec<PathBuf> {
     let plan = planner.job_plan;
     let mut paths = Vec::new();
-    if plan.keeps_paths {
+    if !plan.moves_files {
         paths.extend(planner.spec.project.project_dir_paths().map(Path::to_owned));
         if plan.project_place.starts_with(WORKSPACE) {
             paths.push(Path::new(SLOT).join(&plan.project_place));

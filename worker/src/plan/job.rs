@@ -16,8 +16,9 @@ use crate::core::JobDetails;
 use crate::host::directory::{WORK_PLACE, WORKSPACE_PLACE, overlay_of};
 
 /// How programs are isolated from the machine and from each other.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum Isolation {
+    #[default]
     None,
     /// The level is not `SandboxLevel::None`.
     Sandbox(SandboxLevel),
@@ -67,8 +68,9 @@ pub struct WorkspacePlace {
 }
 
 /// Whose current files programs use, instead of a private snapshot.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum LiveFiles {
+    #[default]
     None,
     /// Those of member 0 of their gang.
     OfGang,
@@ -84,12 +86,12 @@ impl LiveFiles {
     }
 }
 
-/// How the chunks of a job run on this worker.
-#[derive(Clone, Debug)]
+/// How the chunks of a job run on this worker. The default has neither a sandbox nor inputs.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct JobPlan {
     pub(super) isolation: Isolation,
-    /// True if the project directory appears at `/zg/work` and at its original paths.
-    pub(super) keeps_paths: bool,
+    /// True if the project directory is neither at `/zg/work` nor at its original paths.
+    pub(super) moves_files: bool,
     /// `None` if programs find no input files in their working directory, nor in a mount.
     pub(super) layer: Option<WorkLayer>,
     /// Where the workspace is mounted. If a job has one and this is `None`, its stored files become
@@ -115,32 +117,11 @@ pub(crate) struct JobPlan {
     pub(super) work_place: PathBuf,
 }
 
-/// The plan of a job that has neither a sandbox nor inputs.
-impl Default for JobPlan {
-    fn default() -> Self {
-        Self {
-            isolation: Isolation::None,
-            keeps_paths: true,
-            layer: None,
-            mounted_workspace: None,
-            live_files: LiveFiles::None,
-            lacks_mount: false,
-            writes_inputs: false,
-            has_chunk_inputs: false,
-            traces_machine: false,
-            is_project_only: false,
-            project_place: PathBuf::new(),
-            original_project_dir: None,
-            work_place: PathBuf::new(),
-        }
-    }
-}
-
 impl JobPlan {
     pub(crate) fn new(job: &JobDetails, host: &Host) -> Self {
         let spec = &job.spec;
         let project = &spec.project;
-        let keeps_paths = !moves_files(spec);
+        let moves_files = moves_files(spec);
         let isolation = Isolation::of(spec, host);
         let is_confined = isolation.is_confined();
         let has_sandbox = matches!(isolation, Isolation::Sandbox(_));
@@ -148,7 +129,7 @@ impl JobPlan {
 
         let layer = shows_inputs(job).then_some(match isolation {
             // Only copies can be adapted to another path.
-            _ if !keeps_paths || !host.has_overlay => WorkLayer::Copies,
+            _ if moves_files || !host.has_overlay => WorkLayer::Copies,
             Isolation::Sandbox(_) => WorkLayer::Overlay,
             _ if host.is_root => WorkLayer::MachineOverlay,
             Isolation::None | Isolation::Crun | Isolation::Docker => WorkLayer::Copies,
@@ -185,19 +166,19 @@ impl JobPlan {
         let original = project
             .project_dir
             .as_deref()
-            .filter(|_| has_sandbox && keeps_paths);
+            .filter(|_| has_sandbox && !moves_files);
 
         let workspace = project.workspace.as_ref().filter(|_| is_mounted);
         Self {
             isolation,
-            keeps_paths,
+            moves_files,
             layer,
             mounted_workspace: workspace.and_then(|workspace| place_in_mount(workspace, has_image)),
             live_files,
             lacks_mount: project.needs_mount(has_image) && !shows_original_paths
                 || live_files.are_mounted() && !can_be_live,
             writes_inputs: job.has_files() && !reaches_mount,
-            has_chunk_inputs: has_chunk_inputs(spec, keeps_paths, is_mounted),
+            has_chunk_inputs: has_chunk_inputs(spec, moves_files, is_mounted),
             traces_machine: spec.cache.is_some() && !job.is_foreign && is_whole,
             is_project_only: has_image,
             project_place,
@@ -214,10 +195,10 @@ impl JobPlan {
 
     /// The directory below `/zg` at which programs find the project directory.
     pub(super) fn shown_project_place(&self) -> &Path {
-        if self.keeps_paths {
-            Path::new("work")
-        } else {
+        if self.moves_files {
             &self.project_place
+        } else {
+            Path::new("work")
         }
     }
 
@@ -270,10 +251,10 @@ fn place_in_mount(workspace: &JobWorkspace, has_image: bool) -> Option<Workspace
     })
 }
 
-fn has_chunk_inputs(spec: &JobSpec, keeps_paths: bool, is_mounted: bool) -> bool {
+fn has_chunk_inputs(spec: &JobSpec, moves_files: bool, is_mounted: bool) -> bool {
     let mut files = spec.inputs.files.iter();
     let has_own_rows =
-        !keeps_paths && files.any(|it| it.role() == InputRole::Layer(LayerKind::Rows));
+        moves_files && files.any(|it| it.role() == InputRole::Layer(LayerKind::Rows));
     let has_all_rows = spec.project.workspace.is_some() && !has_own_rows;
 
     let mut results = spec.inputs.results.iter();

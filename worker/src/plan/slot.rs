@@ -91,6 +91,6 @@ fn places(chunk: &Chunk, machine: Option<&MachineLayout>) -> Option<Hash> {
     let mut parts = Vec::from_iter(paths.iter().map(|path| path.as_os_str().as_bytes()));
     // A sandbox has the top-level directories that the machine had when it was made.
     parts.extend(machine.map(|layout| &layout.root_stamp.0[..]));
-    let flags = [chunk.job.spec.host.host_tmp, chunk.plan.keeps_paths].map(u8::from);
+    let flags = [chunk.job.spec.host.host_tmp, chunk.plan.moves_files].map(u8::from);
     (!parts.is_empty()).then(|| content::hash_bytes(&[&parts.join(&0)[..], &flags].concat()))
 }
