@@ -317,7 +317,12 @@ impl Area {
                 flags,
                 ResolveFlags::NO_MAGICLINKS,
             ),
-            SymlinkScope::Beneath { base, area, seen, has_tmp } => {
+            SymlinkScope::Beneath {
+                base,
+                area,
+                seen,
+                has_tmp,
+            } => {
                 let is_in_tmp = *has_tmp && target.starts_with("/tmp");
                 let seen = if is_in_tmp { Path::new("/") } else { seen };
 

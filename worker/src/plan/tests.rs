@@ -10,7 +10,8 @@ use image::{Engine, Image, User};
 use insta::assert_snapshot;
 use job::{LINE_COLUMN, TableRow};
 use sandbox::{
-    BackendOrder, Credentials, Mount, Outputs, Source, WorkingDirectory, WorkspaceAreas, Writes,
+    BackendOrder, Credentials, Mount, Outputs, RunFiles, Source, WorkingDirectory, WorkspaceAreas,
+    Writes,
 };
 use wire::gang::{GangStart, MemberAddress};
 use wire::job::{ChunkInput, Input, JobCache, JobMount, JobSpec, MountKind};
@@ -19,7 +20,6 @@ use wire::workspace::{JobWorkspace, WorkspaceRoot};
 use wire::{ArraySpec, FileId, Hash, JobId, SandboxLevel};
 
 use super::chunk::Chunk;
-use super::container::ContainerPlan;
 use super::error::PlanError;
 use super::host::Host;
 use super::job::{JobPlan, WorkLayer};
@@ -280,7 +280,7 @@ impl Case {
         lines.add_job(&chunk);
         lines.add_needs(SlotNeeds::of(&chunk, self.machine.as_ref(), None));
         match self.plan() {
-            Ok(plan) => lines.add_run(&plan, &chunk.plan),
+            Ok(plan) => lines.add_run(&plan),
             Err(error) => lines.add("error", error),
         }
         lines
@@ -334,14 +334,10 @@ impl Lines {
         let plan = &chunk.plan;
         self.add("job.isolation", format!("{:?}", plan.isolation));
         self.show("job.layer", plan.layer.unwrap_or(WorkLayer::Overlay));
-        let mode = match &plan.mounted_workspace {
-            Some(mounted) if mounted.path == Path::new("/") => "Whole",
-            Some(_) => "ProjectDir",
-            None => "Copied",
-        };
+        let mounted = plan.mounted_workspace.as_ref();
         self.show(
-            "job.workspace",
-            chunk.job.spec.project.workspace.as_ref().map(|_| mode),
+            "job.mounted_workspace",
+            mounted.map(|mounted| &mounted.path),
         );
         self.show("job.lacks_mount", plan.lacks_mount);
         self.show("job.writes_inputs", plan.writes_inputs);
@@ -358,7 +354,7 @@ impl Lines {
         self.show("slot.is_foreign", needs.is_foreign);
     }
 
-    fn add_run(&mut self, plan: &RunPlan, job: &JobPlan) {
+    fn add_run(&mut self, plan: &RunPlan) {
         let start = &plan.start;
         self.show("program", &start.program);
         self.show("arguments", &start.arguments);
@@ -385,38 +381,8 @@ impl Lines {
         self.show("streams.stderr_file", &streams.stderr_file);
 
         let files = &start.files;
-        let program = files
-            .mounts
-            .iter()
-            .find(|mount| mount.at.ends_with("zg/bin"));
-        let program = program.map(|mount| &*mount.path).or(start
-            .program
-            .parent()
-            .filter(|bin| bin.starts_with("/w/jobs")));
-        self.show("mounts.inputs", &files.inputs);
-        self.show(
-            "mounts.is_copy",
-            matches!(files.backend, BackendOrder::Copies(_)),
-        );
-        self.show(
-            "mounts.machine_overlay",
-            match &files.backend {
-                BackendOrder::Overlay(order) if order.at != Path::new("/zg") => Some(&order.at),
-                _ => None,
-            },
-        );
-        self.show("mounts.project_place", &job.project_place);
-        self.show("mounts.program_directory", program);
-        self.show("mounts.checkpoint", &start.checkpoint);
-        self.show("mounts.hosts", &files.hosts);
-        self.show("mounts.home", &files.home);
-        for mount in files
-            .mounts
-            .iter()
-            .filter(|mount| plan.container.is_none() && !mount.is_fixed())
-        {
-            self.show("mounts.shown", describe(mount));
-        }
+        self.show("checkpoint", &start.checkpoint);
+        self.add_files(files);
 
         for point in start.live.iter().flat_map(|live| &live.points) {
             let source = match &point.source {
@@ -439,13 +405,27 @@ impl Lines {
         self.show("limits.denied_devices", &limits.denied_devices);
 
         self.add_outputs(&files.outputs);
-        let is_relocated =
-            matches!(&files.backend, BackendOrder::Copies(order) if order.relocation.is_some());
-        self.show("outputs.has_relocation", is_relocated);
         self.show("outputs.may_pack_in_slot", plan.may_pack_in_slot);
-        self.show("outputs.has_agent", files.outputs.has_agent);
         if let Some(container) = &plan.container {
-            self.add_container(container, &files.mounts);
+            self.add("container.name", &container.name);
+            self.show("container.zg", container.source_of(&files.mounts[0]));
+        }
+    }
+
+    fn add_files(&mut self, files: &RunFiles) {
+        self.show("files.inputs", &files.inputs);
+        match &files.backend {
+            BackendOrder::None => {}
+            BackendOrder::Overlay(order) => self.show("files.overlay", &order.at),
+            BackendOrder::Copies(order) if order.relocation.is_some() => {
+                self.add("files.copies", "relocated");
+            }
+            BackendOrder::Copies(_) => self.add("files.copies", "unchanged"),
+        }
+        self.show("files.hosts", &files.hosts);
+        self.show("files.home", &files.home);
+        for mount in &files.mounts {
+            self.show("files.mount", describe(mount));
         }
     }
 
@@ -456,6 +436,7 @@ impl Lines {
         let foreign =
             Some(&outputs.directory).filter(|directory| **directory != WorkingDirectory::Slot);
         self.show("outputs.foreign_directory", foreign);
+        self.show("outputs.has_agent", outputs.has_agent);
         self.show("outputs.project_dirs", &outputs.project_dirs);
         if let Some(WorkspaceAreas { work, outer, .. }) = &outputs.workspace {
             for area in work.iter().chain(outer) {
@@ -464,23 +445,6 @@ impl Lines {
                     format!("{:?} = {:?}", area.place, area.origin).replace('"', ""),
                 );
             }
-        }
-    }
-
-    fn add_container(&mut self, container: &ContainerPlan, mounts: &[Mount]) {
-        self.add("container.name", &container.name);
-        for mount in mounts {
-            let access = if mount.writes == Writes::Allowed {
-                "rw"
-            } else {
-                "ro"
-            };
-            let text = format!(
-                "{} <- {} {access}",
-                mount.at.display(),
-                container.source_of(mount).display()
-            );
-            self.add("container.mount", text);
         }
     }
 }
@@ -498,9 +462,14 @@ fn describe(mount: &Mount) -> String {
     let text = match &mount.source {
         Source::Slot => format!("{at:?} <- {:?}", Path::new("/zg").join(path)),
         Source::Inputs(files) => format!("{at:?} <- {path:?} in {files:?}"),
-        _ => format!("{at:?} <- {path:?} of the machine, masking {masked:?}"),
+        source if masked.is_empty() => format!("{at:?} <- {path:?} of {source:?}"),
+        source => format!("{at:?} <- {path:?} of {source:?}, masking {masked:?}"),
     };
-    text.replace('"', "")
+    let access = match mount.writes {
+        Writes::Allowed => "",
+        Writes::Refused => ", read-only",
+    };
+    text.replace('"', "") + access
 }
 
 /// The changes of several cases, each below its title.
