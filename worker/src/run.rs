@@ -178,7 +178,8 @@ impl RunState {
 
         self.slots.current(index).packing = Packing {
             user: start.user.clone(),
-            files: start.files.without_mounts(),
+            inputs: start.files.inputs.clone(),
+            outputs: plan.outputs,
             may_be_in_slot: plan.may_pack_in_slot,
         };
         Ok(start)

@@ -8,7 +8,8 @@ use std::process::Command;
 use crate::site::slot_dir::{EXECUTABLE, SlotDir, end, failure, install, run, started, string};
 use crate::site::{Site, TIMEOUT, children, wait_until, words};
 use sandbox::{
-    BackendOrder, Mount, OverlayOrder, RunFiles, SlotLink, SlotSettings, Source, StartProgram,
+    BackendOrder, Mount, OverlayOrder, RunFiles, RunInputs, SlotLink, SlotSettings, Source,
+    StartProgram,
 };
 use wire::job::{Input, Invocation, JobInputs, JobOutputs, JobSpec};
 use wire::{ArraySpec, Cause, SandboxLevel};
@@ -121,12 +122,14 @@ impl Sandboxed {
     fn script_with_inputs(&mut self, script: &str) -> StartProgram {
         let inputs = self.path("job");
         let files = RunFiles {
-            backend: BackendOrder::Overlay(OverlayOrder {
-                at: "/zg".into(),
-                layers: Vec::new(),
-            }),
             mounts: vec![Mount::new("/zg/in", Source::Inputs(inputs.clone()), "work").read_only()],
-            inputs: Some(inputs),
+            inputs: RunInputs {
+                directory: Some(inputs),
+                backend: BackendOrder::Overlay(OverlayOrder {
+                    at: "/zg".into(),
+                    layers: Vec::new(),
+                }),
+            },
             ..RunFiles::default()
         };
         StartProgram {

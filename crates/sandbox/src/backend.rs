@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use crate::area::{Area, WorkArea};
 use crate::protocol::StartError;
-use crate::protocol::files::{BackendOrder, RunFiles};
+use crate::protocol::files::{BackendOrder, RunInputs};
 use crate::protocol::start::StartProgram;
 use crate::rootfs::Sandbox;
 use copies::Copies;
@@ -110,8 +110,8 @@ impl Backend for NoInputs {}
 
 impl Changes for NoInputs {}
 
-pub(crate) fn of(files: &RunFiles) -> Box<dyn Backend + '_> {
-    let inputs = files.inputs.as_deref();
+pub(crate) fn of(files: &RunInputs) -> Box<dyn Backend + '_> {
+    let inputs = files.directory.as_deref();
     match &files.backend {
         BackendOrder::None => Box::new(NoInputs),
         BackendOrder::Overlay(order) => Box::new(Overlay { order, inputs }),
@@ -121,5 +121,5 @@ pub(crate) fn of(files: &RunFiles) -> Box<dyn Backend + '_> {
 
 /// Creates all mounts of a run.
 pub(crate) fn mount_all(sandbox: &mut Sandbox, start: &StartProgram) -> io::Result<()> {
-    sandbox.prepare(start, |sandbox| of(&start.files).mount(sandbox))
+    sandbox.prepare(start, |sandbox| of(&start.files.inputs).mount(sandbox))
 }

@@ -47,7 +47,7 @@ pub(crate) struct PackFiles<'a> {
     pub(crate) slot: OwnedFd,
     /// The changes that a container has made to its image.
     pub(crate) container: Option<OwnedFd>,
-    /// See `RunFiles::inputs`.
+    /// See `RunInputs::directory`.
     pub(crate) inputs: Option<OwnedFd>,
     pub(crate) changes: Box<dyn Changes + 'a>,
     /// For a save, the stamps of the files that are stored already.
@@ -64,11 +64,11 @@ impl<'a> PackFiles<'a> {
         order: &PackOrder,
         backend: &'a dyn Backend,
     ) -> io::Result<Self> {
-        let container = match order.files.outputs.directory {
+        let container = match order.outputs.directory {
             WorkingDirectory::Container(_) => open_path(&sandbox.slot_path("container/upper")).ok(),
             WorkingDirectory::Slot | WorkingDirectory::Machine(_) => None,
         };
-        let inputs = order.files.inputs.as_ref();
+        let inputs = order.inputs.directory.as_ref();
         let saved_stamps =
             (order.scope == PackScope::Save).then(|| sandbox.slot_path(SAVED_STAMPS));
 
@@ -85,7 +85,7 @@ impl<'a> PackFiles<'a> {
 
     /// False if some deleted inputs cannot be found.
     fn shows_deletions(&self, order: &PackOrder) -> bool {
-        order.files.inputs.is_none() || self.inputs.is_some() && self.changes.is_complete()
+        order.inputs.directory.is_none() || self.inputs.is_some() && self.changes.is_complete()
     }
 }
 

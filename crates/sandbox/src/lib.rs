@@ -55,7 +55,9 @@ pub use process::lease::{boot_time_us, is_slot_in_use};
 pub use process::live::{ATTACH_DESCRIPTOR, HELPER_DESCRIPTORS};
 pub use process::setup::{UnsupportedKernel, check_kernel};
 pub use protocol::credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials, USER_FILES};
-pub use protocol::files::{BackendOrder, CopyOrder, Mount, OverlayOrder, RunFiles, Source, Writes};
+pub use protocol::files::{
+    BackendOrder, CopyOrder, Mount, OverlayOrder, RunFiles, RunInputs, Source, Writes,
+};
 pub use protocol::outputs::{OuterArea, Outputs, SharedInputs, WorkingDirectory, WorkspaceAreas};
 pub use protocol::pack::{PackOrder, PackScope};
 pub use protocol::paths::{
@@ -65,7 +67,8 @@ pub use protocol::paths::{
 };
 pub use protocol::settings::{NamespaceFiles, SlotSettings};
 pub use protocol::start::{
-    Connected, Launcher, Limits, LiveOrder, LivePoint, NulByte, StandardStreams, StartProgram,
+    Checkpoint, Connected, Launcher, Limits, LiveOrder, LivePoint, NulByte, StandardStreams,
+    StartProgram,
 };
 pub use protocol::{ENGINE_AWAY, SlotCommand, SlotReport, StartError, outcome, relocation};
 pub use security::seccomp_landlock::denied_calls;

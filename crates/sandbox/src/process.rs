@@ -49,7 +49,7 @@ use crate::cgroup::{CpuTime, Group, GroupExit, Memory, OomScore};
 use crate::collect::additions::{Additions, CleanDirectories};
 use crate::linux::clock::now;
 use crate::linux::process_tree::{self as tree, ProcessTree};
-use crate::protocol::files::RunFiles;
+use crate::protocol::files::RunInputs;
 use crate::protocol::outcome::{RunEnd, SlotContents, Usage};
 use crate::protocol::pack::{PackOrder, PackScope};
 use crate::protocol::start::{Launcher, StartProgram};
@@ -183,7 +183,7 @@ struct RunningProgram {
     /// When the run's memory is checked next.
     memory_check_at: Instant,
     is_out_of_memory: bool,
-    files: RunFiles,
+    inputs: RunInputs,
     launcher: Launcher,
     has_terminal: bool,
     /// How the main process ended.
@@ -230,7 +230,7 @@ impl RunningProgram {
             shown_usage: None,
             memory_check_at: started + MEMORY_CHECK_INTERVAL,
             is_out_of_memory: false,
-            files: RunFiles::default(),
+            inputs: RunInputs::default(),
             launcher: Launcher::Direct,
             has_terminal: false,
             end: None,

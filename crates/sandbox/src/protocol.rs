@@ -257,7 +257,7 @@ mod tests {
 
     use wire::SandboxLevel;
 
-    use super::files::{BackendOrder, CopyOrder, Mount, RunFiles, Source};
+    use super::files::{BackendOrder, CopyOrder, Mount, RunFiles, RunInputs, Source};
     use super::pack::PackScope;
     use super::start::Launcher;
     use super::*;
@@ -269,7 +269,10 @@ mod tests {
     fn a_start() -> StartProgram {
         let sources = [Source::Slot, Source::Inputs("/w".into()), Source::Host];
         let files = RunFiles {
-            backend: BackendOrder::Copies(CopyOrder::default()),
+            inputs: RunInputs {
+                directory: None,
+                backend: BackendOrder::Copies(CopyOrder::default()),
+            },
             mounts: sources.map(|source| Mount::new("/a", source, "")).into(),
             ..RunFiles::default()
         };
@@ -313,7 +316,8 @@ mod tests {
                 number: 3,
                 user: None,
                 scope: PackScope::PartialOutputs,
-                files: a_start().files,
+                inputs: a_start().files.inputs,
+                outputs: Default::default(),
                 pack: string(b"/w/outbox/3"),
                 links: string(b"/w/outbox/3.links"),
                 size_max: 9,

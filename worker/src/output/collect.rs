@@ -43,7 +43,7 @@ pub(crate) fn scope_of(current: &CurrentRun, take: Take) -> Option<PackScope> {
         Take::Everything => PackScope::Results,
     };
 
-    let outputs = &current.packing.files.outputs;
+    let outputs = &current.packing.outputs;
     let has_patterns = scope != PackScope::ErrorFile && !outputs.patterns.is_empty();
     let has_checks = !outputs.shared_inputs.is_empty();
     (current.contents == SlotContents::Outputs || has_patterns || has_checks).then_some(scope)
@@ -63,7 +63,8 @@ pub(crate) fn pack_order(
         number,
         user: current.packing.user.clone(),
         scope,
-        files: current.packing.files.clone(),
+        inputs: current.packing.inputs.clone(),
+        outputs: current.packing.outputs.clone(),
         pack: directory.outbox(number, "pack"),
         links: directory.outbox(number, "links"),
         size_max: limits.size_max.saturating_sub(stdout + stderr),

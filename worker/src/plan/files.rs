@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use sandbox::{
     BackendOrder, INPUT_DIRECTORY, Mount, OuterArea, Outputs, OverlayOrder, PROGRAM_DIRECTORY,
-    RunFiles, SLOT, Source, WORKSPACE, WorkingDirectory, WorkspaceAreas,
+    RunFiles, RunInputs, SLOT, Source, WORKSPACE, WorkingDirectory, WorkspaceAreas,
 };
 use wire::workspace::JobWorkspace;
 
@@ -42,13 +42,14 @@ fn layout_of(planner: &Planner<'_>) -> &'static dyn Layout {
 
 pub(super) fn table(planner: &Planner<'_>) -> RunFiles {
     RunFiles {
-        inputs: planner.inputs(),
-        backend: backend(planner),
+        inputs: RunInputs {
+            directory: planner.inputs(),
+            backend: backend(planner),
+        },
         mounts: mounts(planner),
         host_tmp: planner.spec.host.host_tmp,
         hosts: host_entries(planner),
         home: planner.workspace_home(),
-        outputs: outputs(planner),
     }
 }
 
@@ -117,7 +118,7 @@ fn host_entries(planner: &Planner<'_>) -> Vec<(String, String)> {
         .collect()
 }
 
-fn outputs(planner: &Planner<'_>) -> Outputs {
+pub(super) fn outputs(planner: &Planner<'_>) -> Outputs {
     let chunk = planner.chunk;
     Outputs {
         directory: working_directory(planner),

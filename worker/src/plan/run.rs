@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-use sandbox::{Limits, NulByte, StartProgram, WorkingDirectory};
+use sandbox::{Checkpoint, Limits, NulByte, Outputs, StartProgram, WorkingDirectory};
 use wire::stream::SessionCommand;
 
 use super::command::Command;
@@ -22,6 +22,7 @@ pub(crate) struct RunPlan {
     pub(crate) start: StartProgram,
     /// Set if a container runtime starts the program. Otherwise the slot process does.
     pub(crate) container: Option<ContainerPlan>,
+    pub(crate) outputs: Outputs,
     /// True if everything that the packer would read is in the slot, which the slot process sees as
     /// `/zg`. The files of other accounts are always left to a process without privileges.
     pub(crate) may_pack_in_slot: bool,
@@ -36,9 +37,14 @@ impl RunPlan {
             ..
         } = planner;
         let files = files::table(planner);
+        let outputs = files::outputs(planner);
+        let checkpoint = planner.checkpoint().map(|directory| Checkpoint {
+            directory,
+            workspace: outputs.workspace.clone(),
+        });
         let may_pack_in_slot = job_plan.has_sandbox()
             && job_plan.layer != Some(WorkLayer::Copies)
-            && files.outputs.directory == WorkingDirectory::Slot
+            && outputs.directory == WorkingDirectory::Slot
             && !chunk.job.is_foreign;
 
         let mut start = StartProgram {
@@ -49,7 +55,7 @@ impl RunPlan {
             files,
             limits: limits(planner),
             has_checkpoints: chunk.has_checkpoints(),
-            checkpoint: planner.checkpoint(),
+            checkpoint,
             ..of_run(planner)
         };
         start.variables.extend(live::attach_variable(planner));
@@ -72,6 +78,7 @@ impl RunPlan {
         Ok(Self {
             start,
             container,
+            outputs,
             may_pack_in_slot,
         })
     }

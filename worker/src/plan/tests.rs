@@ -381,7 +381,13 @@ impl Lines {
         self.show("streams.stderr_file", &streams.stderr_file);
 
         let files = &start.files;
-        self.show("checkpoint", &start.checkpoint);
+        self.show(
+            "checkpoint",
+            start
+                .checkpoint
+                .as_ref()
+                .map(|checkpoint| &checkpoint.directory),
+        );
         self.add_files(files);
 
         for point in start.live.iter().flat_map(|live| &live.points) {
@@ -404,7 +410,7 @@ impl Lines {
         self.show("limits.output_size_max", limits.output_size_max);
         self.show("limits.denied_devices", &limits.denied_devices);
 
-        self.add_outputs(&files.outputs);
+        self.add_outputs(&plan.outputs);
         self.show("outputs.may_pack_in_slot", plan.may_pack_in_slot);
         if let Some(container) = &plan.container {
             self.add("container.name", &container.name);
@@ -413,8 +419,8 @@ impl Lines {
     }
 
     fn add_files(&mut self, files: &RunFiles) {
-        self.show("files.inputs", &files.inputs);
-        match &files.backend {
+        self.show("files.inputs", &files.inputs.directory);
+        match &files.inputs.backend {
             BackendOrder::None => {}
             BackendOrder::Overlay(order) => self.show("files.overlay", &order.at),
             BackendOrder::Copies(order) if order.relocation.is_some() => {
@@ -650,7 +656,7 @@ fn an_image_supplies_a_command_and_a_working_directory() {
     assert_eq!(plan.start.arguments, ["/entry", "default"]);
     assert_eq!(plan.start.directory, Path::new("/srv"));
     assert_eq!(
-        plan.start.files.outputs.directory,
+        plan.outputs.directory,
         WorkingDirectory::Container("/srv".into())
     );
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use image::{Engine, Port};
 use sandbox::outcome::SlotContents;
-use sandbox::{Credentials, RunFiles};
+use sandbox::{Credentials, Outputs, RunInputs};
 use wire::record::RunTotals;
 
 use super::last_save::LastSave;
@@ -19,7 +19,8 @@ use crate::stage::chunk_run::ChunkRun;
 #[derive(Debug, Default)]
 pub(crate) struct Packing {
     pub(crate) user: Option<Credentials>,
-    pub(crate) files: RunFiles,
+    pub(crate) inputs: RunInputs,
+    pub(crate) outputs: Outputs,
     /// See `RunPlan::may_pack_in_slot`.
     pub(crate) may_be_in_slot: bool,
 }

@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use sandbox::{BackendOrder, CopyOrder, Credentials, RunFiles};
+use sandbox::{BackendOrder, CopyOrder, Credentials};
 use wire::job::{JobOutputs, JobSpec};
 use wire::{DecodeError, JobId, Reader, Record, WallTime, Writer};
 
@@ -54,9 +54,9 @@ impl RunRecord {
 
     pub(crate) fn set(&self, current: &CurrentRun, started_at: WallTime) -> io::Result<()> {
         let run = &current.run;
-        let Packing { user, files, .. } = &current.packing;
+        let packing = &current.packing;
         let mut outputs = run.job.spec.outputs.clone();
-        outputs.patterns.clone_from(&files.outputs.patterns);
+        outputs.patterns.clone_from(&packing.outputs.patterns);
         // If the job has its own working directory on the machine, its outputs stay there and need
         // not be collected.
         if run.job.spec.host.cwd.is_some() {
@@ -70,9 +70,9 @@ impl RunRecord {
             attempt: run.attempt,
             started_at,
             outputs,
-            ids: user.clone(),
-            has_copies: matches!(files.backend, BackendOrder::Copies(_)),
-            workspace_areas: files.outputs.workspace.clone(),
+            ids: packing.user.clone(),
+            has_copies: matches!(packing.inputs.backend, BackendOrder::Copies(_)),
+            workspace_areas: packing.outputs.workspace.clone(),
         };
         let mut to = Writer::new();
         to.raw(&[1]).string(&written.to_record());
@@ -116,17 +116,15 @@ pub(crate) fn read(
     let job = Arc::new(JobDetails::of_spec(id, job_number, spec));
     let run = Chunk::new(number, job, Arc::default(), chunk, attempt);
 
-    let mut files = RunFiles::default();
-    files.outputs.patterns = run.output_patterns();
-    files.outputs.workspace = workspace_areas;
-    if has_copies {
-        files.backend = BackendOrder::Copies(CopyOrder::default());
-    }
-    let packing = Packing {
+    let mut packing = Packing {
         user: ids,
-        files,
-        may_be_in_slot: false,
+        ..Packing::default()
     };
+    packing.outputs.patterns = run.output_patterns();
+    packing.outputs.workspace = workspace_areas;
+    if has_copies {
+        packing.inputs.backend = BackendOrder::Copies(CopyOrder::default());
+    }
 
     Ok(Some((
         CurrentRun {

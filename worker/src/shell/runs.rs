@@ -243,7 +243,7 @@ impl Shell {
 
         let slot = self.runs.slots.at(index);
         slot.is_reset = false;
-        slot.note_inputs(&start.files.backend);
+        slot.note_inputs(&start.files.inputs.backend);
         let current = slot.current.as_mut().expect("the slot has a run");
         current.contents = SlotContents::default();
 

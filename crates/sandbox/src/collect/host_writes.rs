@@ -30,7 +30,7 @@ pub(super) fn refuse_changes(
     files: &PackFiles<'_>,
     manifest: &mut PackManifest,
 ) {
-    let Some(workspace) = &order.files.outputs.workspace else {
+    let Some(workspace) = &order.outputs.workspace else {
         return;
     };
 

@@ -26,7 +26,7 @@ pub(super) struct Leftovers<'a> {
 
 impl<'a> Leftovers<'a> {
     fn workspace(&self) -> Option<&'a WorkspaceAreas> {
-        self.order.files.outputs.workspace.as_ref()
+        self.order.outputs.workspace.as_ref()
     }
 
     pub(super) fn work_area(&self, area: &Area) -> Option<&'a WorkArea> {
@@ -63,7 +63,7 @@ impl<'a> Leftovers<'a> {
 
     /// True if this name in an outer area is the working directory.
     pub(super) fn is_working_directory(&self, area: &Area, name: &[u8]) -> bool {
-        let directory = self.order.files.outputs.origin();
+        let directory = self.order.outputs.origin();
         directory.is_some() && area.origin_of(name).as_deref() == directory
     }
 

@@ -154,7 +154,6 @@ pub(super) fn pack(
 
     if !is_live
         && !order
-            .files
             .outputs
             .shared_inputs
             .iter()
@@ -206,7 +205,7 @@ fn refuse_files_beside(
     manifest: &mut PackManifest,
 ) -> io::Result<()> {
     for name in files.changes.misplaced(&files.slot)? {
-        if !order.files.outputs.has_agent || name != job::gang::AGENT_DIRECTORY {
+        if !order.outputs.has_agent || name != job::gang::AGENT_DIRECTORY {
             manifest.fail(format!(
                 "it has created ../{}, which is outside the project directory. Write results \
                  inside that directory",
@@ -226,7 +225,7 @@ fn find<'a, 'm>(
     manifest: &'m mut PackManifest,
 ) -> Finder<'a, 'm> {
     let is_checkpoint = order.scope.is_checkpoint();
-    let patterns = &order.files.outputs.patterns;
+    let patterns = &order.outputs.patterns;
     let keeps_caches = patterns
         .iter()
         .any(|pattern| String::from_utf8_lossy(pattern).contains(PYTHON_CACHE));

@@ -25,7 +25,7 @@ use crate::linux::path::{descriptor_path, open_path};
 use crate::protocol::StartError;
 use crate::protocol::outputs::WorkspaceAreas;
 use crate::protocol::paths::SLOT;
-use crate::protocol::start::StartProgram;
+use crate::protocol::start::{Checkpoint, StartProgram};
 use crate::rootfs::Sandbox;
 
 /// A checkpoint that is about to be restored.
@@ -50,13 +50,13 @@ impl Preparation for Restore<'_> {
 }
 
 impl<'a> Restore<'a> {
-    /// Opens the pack in `checkpoint`, and mounts the run's overlay if it has one.
+    /// Opens the pack of `checkpoint`, and mounts the run's overlay if it has one.
     pub(crate) fn open(
         sandbox: &mut Sandbox,
-        start: &'a StartProgram,
-        checkpoint: &Path,
+        start: &StartProgram,
+        checkpoint: &'a Checkpoint,
     ) -> io::Result<Self> {
-        let slot = match backend::of(&start.files).layering() {
+        let slot = match backend::of(&start.files.inputs).layering() {
             Some(layering) => {
                 backend::mount_all(sandbox, start)?;
                 open_path(layering.at)?
@@ -65,9 +65,9 @@ impl<'a> Restore<'a> {
         };
 
         Ok(Self {
-            pack: File::open(sandbox.host_path(&checkpoint.join("pack")))?,
+            pack: File::open(sandbox.host_path(&checkpoint.directory.join("pack")))?,
             slot,
-            workspace: start.files.outputs.workspace.as_ref(),
+            workspace: checkpoint.workspace.as_ref(),
         })
     }
 

@@ -31,11 +31,11 @@ impl WrittenAreas {
         manifest: &mut PackManifest,
     ) -> Self {
         let mut written = Self::default();
-        if order.files.outputs.skips_workspace {
+        if order.outputs.skips_workspace {
             return written;
         }
 
-        let workspace = order.files.outputs.workspace.as_ref();
+        let workspace = order.outputs.workspace.as_ref();
 
         let work = if order.takes_work() {
             let part = workspace.and_then(|workspace| workspace.work.as_ref());
@@ -83,7 +83,7 @@ impl WrittenAreas {
         area.changes.prefix = prefix;
 
         if order.takes_work() {
-            let directory = order.files.outputs.origin();
+            let directory = order.outputs.origin();
             let deleted = files.changes.select(&mut area, place, directory);
             self.deleted.extend(deleted);
         }
@@ -117,7 +117,7 @@ pub(super) fn slot_area(
     place: &Path,
     is_disposable: bool,
 ) -> io::Result<Area> {
-    let outputs = &order.files.outputs;
+    let outputs = &order.outputs;
     let symlinks = if files.is_in_sandbox {
         let roots = outputs.workspace.iter().flat_map(|areas| &areas.roots);
         SymlinkScope::Sandbox {
@@ -184,7 +184,7 @@ pub(super) fn note_image_directory(
     files: &PackFiles<'_>,
     manifest: &mut PackManifest,
 ) {
-    let WorkingDirectory::Container(seen) = &order.files.outputs.directory else {
+    let WorkingDirectory::Container(seen) = &order.outputs.directory else {
         return;
     };
     let inner = seen.strip_prefix("/").unwrap_or(seen);
@@ -202,11 +202,11 @@ pub(super) fn note_image_directory(
 /// Opens a working directory on the host or in an image. Returns `None` if no outputs are collected
 /// from it.
 fn foreign_area(order: &PackOrder, files: &PackFiles<'_>) -> io::Result<Option<Area>> {
-    if order.files.outputs.patterns.is_empty() {
+    if order.outputs.patterns.is_empty() {
         return Ok(None);
     }
 
-    let area = match &order.files.outputs.directory {
+    let area = match &order.outputs.directory {
         WorkingDirectory::Slot => return Ok(None),
         WorkingDirectory::Machine(seen) => {
             let directory = open_directory_of_machine(seen)?;

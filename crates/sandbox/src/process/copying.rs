@@ -37,7 +37,7 @@ impl SlotProcess {
 
     /// Starts the copier as the run's user. It exits with 0 if the run's files are complete.
     fn launch_copier(&mut self, start: &StartProgram) -> io::Result<Option<Copier>> {
-        let backend = backend::of(&start.files);
+        let backend = backend::of(&start.files.inputs);
         let mut steps = Vec::from_iter(backend.preparation(&mut self.sandbox)?);
         if let Some(checkpoint) = &start.checkpoint {
             steps.push(Box::new(Restore::open(

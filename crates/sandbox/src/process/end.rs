@@ -76,7 +76,7 @@ impl SlotProcess {
         let memory_peak_bytes =
             Some(memory_peak_bytes).filter(|peak| ended.memory_max.is_some() && *peak > 0);
 
-        self.additions = self.find_additions(&ended.files);
+        self.additions = self.find_additions(&ended.inputs);
         let additions = self.additions.as_ref();
         let contents = additions.map_or(SlotContents::Outputs, Additions::contents);
 

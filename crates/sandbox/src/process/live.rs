@@ -136,7 +136,7 @@ impl SlotProcess {
         stream: Option<OwnedFd>,
     ) -> io::Result<Vec<OwnedFd>> {
         let mut files = vec![mount.device.try_clone()?, open_path(Path::new(SLOT))?];
-        if let Some(layering) = backend::of(&start.files).layering() {
+        if let Some(layering) = backend::of(&start.files.inputs).layering() {
             for path in [
                 self.sandbox.slot_path("zg"),
                 self.sandbox.host_path(layering.inputs),

@@ -15,7 +15,7 @@ use crate::collect::{self, PackFiles};
 use crate::linux::path::open_path;
 use crate::linux::process_tree as tree;
 use crate::protocol::SlotReport;
-use crate::protocol::files::RunFiles;
+use crate::protocol::files::RunInputs;
 use crate::protocol::outputs::WorkspaceAreas;
 use crate::protocol::pack::{PackOrder, PackScope};
 use crate::protocol::paths::SLOT;
@@ -24,12 +24,12 @@ use crate::security::user::AsUser;
 impl SlotProcess {
     /// Scans the slot after a run. Returns `None` unless the run has only added files, and nothing
     /// can add more.
-    pub(super) fn find_additions(&mut self, files: &RunFiles) -> Option<Additions> {
+    pub(super) fn find_additions(&mut self, inputs: &RunInputs) -> Option<Additions> {
         if !self.strays.is_empty() || !self.unswept.is_empty() {
             return None;
         }
 
-        let backend = backend::of(files);
+        let backend = backend::of(inputs);
         let mut layers = SlotLayers {
             upper: open_path(&self.sandbox.slot_path("zg")).ok()?,
             inputs: None,
@@ -45,7 +45,7 @@ impl SlotProcess {
     pub(super) fn pack(&mut self, mut order: PackOrder) {
         // The ancestors of the working directory need not be searched again.
         if let Some(additions) = &self.additions
-            && let Some(WorkspaceAreas { work, outer, .. }) = &mut order.files.outputs.workspace
+            && let Some(WorkspaceAreas { work, outer, .. }) = &mut order.outputs.workspace
         {
             let work = work.as_ref().map(|work| &*work.place);
             outer.retain(|outer| additions.has_below(&outer.place, work));
@@ -69,7 +69,7 @@ impl SlotProcess {
             return None;
         }
 
-        let backend = backend::of(&order.files);
+        let backend = backend::of(&order.inputs);
         let files = PackFiles::open(&self.sandbox, order, &*backend).ok()?;
         let _acting = AsUser::of(order.user.as_ref()).ok()?;
         collect::to_bytes(order, &files).ok()
@@ -79,10 +79,7 @@ impl SlotProcess {
     /// written it to a file.
     pub(super) fn finish_packing(&mut self, order: &PackOrder, pack: Option<Vec<u8>>) {
         // The worker checks whether a member of a gang has written to `$ZG_OUTPUT_DIR`.
-        let additions = self
-            .additions
-            .take()
-            .filter(|_| !order.files.outputs.has_agent);
+        let additions = self.additions.take().filter(|_| !order.outputs.has_agent);
         let is_reset = additions.is_some_and(|it| self.remove_additions(&it, order).is_ok());
 
         // After the report, the worker deletes the files in the background. An overlay would keep
@@ -118,7 +115,7 @@ impl SlotProcess {
         }
 
         let (failure, writer) = pipe_with(PipeFlags::CLOEXEC | PipeFlags::NONBLOCK)?;
-        let backend = backend::of(&order.files);
+        let backend = backend::of(&order.inputs);
         let mut files = PackFiles::open(&self.sandbox, order, &*backend)?;
         if !is_live {
             // Without this directory, the packer copies all files.

@@ -46,7 +46,7 @@ impl SlotProcess {
                     shown_memory: start.limits.shown_memory,
                     shown_usage: usage,
                     has_terminal: start.has_terminal(),
-                    files: start.files,
+                    inputs: start.files.inputs,
                     launcher: start.launcher,
                     save_notes,
                     live,
@@ -148,7 +148,8 @@ impl SlotProcess {
         self.connect_run(start, &connected.of_worker)
             .map_err(in_slot)?;
         if let Some(checkpoint) = &start.checkpoint {
-            self.restore_streams(checkpoint).map_err(in_slot)?;
+            self.restore_streams(&checkpoint.directory)
+                .map_err(in_slot)?;
         }
 
         self.error_file = ErrorFile::of(start, &files[2]);

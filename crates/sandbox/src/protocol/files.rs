@@ -1,4 +1,4 @@
-//! The files of a run: its inputs, the table of its mounts, and which of its changes are collected.
+//! The files of a run: its inputs, and the table of its mounts.
 //!
 //! The worker's plan decides all of this once. Nothing in a slot knows whether the job has a
 //! workspace, or runs in copy mode.
@@ -6,18 +6,14 @@
 use std::path::{Path, PathBuf};
 
 use super::os_text::OsText;
-use super::outputs::Outputs;
 use super::paths::{INPUT_DIRECTORY, PROGRAM_DIRECTORY};
 use super::relocation::Relocation;
 
 /// Paths are paths on the machine, unless a field says that the program sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
 pub struct RunFiles {
-    /// The directory with the files that `/zg` begins with.
-    #[bilrost(tag(1), encoding(OsText))]
-    pub inputs: Option<PathBuf>,
-    #[bilrost(oneof(2, 3))]
-    pub backend: BackendOrder,
+    #[bilrost(1)]
+    pub inputs: RunInputs,
     /// What a sandbox or a container mounts, in this order.
     #[bilrost(4)]
     pub mounts: Vec<Mount>,
@@ -31,29 +27,26 @@ pub struct RunFiles {
     /// The home directory in the `/etc/passwd` entry of a user who exists only in the cluster.
     #[bilrost(tag(7), encoding(OsText))]
     pub home: Option<PathBuf>,
-    #[bilrost(8)]
-    pub outputs: Outputs,
 }
 
 impl RunFiles {
-    /// The part that the packer needs. Sending the mounts again would slow down short chunks.
-    pub fn without_mounts(&self) -> Self {
-        Self {
-            inputs: self.inputs.clone(),
-            backend: self.backend.clone(),
-            outputs: self.outputs.clone(),
-            ..Self::default()
-        }
-    }
-
     /// True if both runs see the same files through the same mounts.
     pub(crate) fn has_mounts_of(&self, other: &Self) -> bool {
         self.inputs == other.inputs
-            && self.backend == other.backend
             && self.mounts == other.mounts
             && self.host_tmp == other.host_tmp
             && self.hosts == other.hosts
     }
+}
+
+/// The files that `/zg` begins with.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct RunInputs {
+    /// `None` without inputs, and after a restart of the worker.
+    #[bilrost(tag(1), encoding(OsText))]
+    pub directory: Option<PathBuf>,
+    #[bilrost(oneof(2, 3))]
+    pub backend: BackendOrder,
 }
 
 /// How a run gets a version of its inputs that it may change. See `backend.rs`.

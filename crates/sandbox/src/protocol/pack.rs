@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use super::credentials::Credentials;
-use super::files::RunFiles;
+use super::files::RunInputs;
 use super::os_text::OsText;
-use super::outputs::WorkingDirectory;
+use super::outputs::{Outputs, WorkingDirectory};
 
 /// The command to pack the files of a run.
 #[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
@@ -18,9 +18,11 @@ pub struct PackOrder {
     pub user: Option<Credentials>,
     #[bilrost(3)]
     pub scope: PackScope,
-    /// See `RunFiles::without_mounts`. The slot process that has started the run may have died.
+    /// As at the start of the run. The slot process that has started it may have died.
     #[bilrost(4)]
-    pub files: RunFiles,
+    pub inputs: RunInputs,
+    #[bilrost(10)]
+    pub outputs: Outputs,
     /// The pack to create, as a path on the machine.
     #[bilrost(tag(5), encoding(OsText))]
     pub pack: PathBuf,
@@ -41,7 +43,7 @@ pub struct PackOrder {
 impl PackOrder {
     /// True if the files in `/zg/work` are packed.
     pub(crate) fn takes_work(&self) -> bool {
-        self.files.outputs.directory == WorkingDirectory::Slot || self.scope.is_checkpoint()
+        self.outputs.directory == WorkingDirectory::Slot || self.scope.is_checkpoint()
     }
 }
 

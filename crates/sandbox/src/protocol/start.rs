@@ -9,6 +9,7 @@ use wire::stream::TerminalSize;
 use super::credentials::Credentials;
 use super::files::RunFiles;
 use super::os_text::OsText;
+use super::outputs::WorkspaceAreas;
 
 /// The command to start a program. Paths are paths on the machine, unless a field says that the
 /// program sees them.
@@ -50,10 +51,8 @@ pub struct StartProgram {
     /// True if checkpoints of the run will be saved.
     #[bilrost(14)]
     pub has_checkpoints: bool,
-    /// The directory with the checkpoint that the program starts in: its `pack`, and the `stdout`
-    /// and `stderr` that the run continues.
-    #[bilrost(tag(15), encoding(OsText))]
-    pub checkpoint: Option<PathBuf>,
+    #[bilrost(15)]
+    pub checkpoint: Option<Checkpoint>,
     /// Incremented whenever the worker changes the slot's directory.
     #[bilrost(16)]
     pub changes: u64,
@@ -61,6 +60,17 @@ pub struct StartProgram {
     /// frozen or is not started.
     #[bilrost(17)]
     pub lease_end: Option<u64>,
+}
+
+/// The checkpoint that a program starts in.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct Checkpoint {
+    /// It has the `pack`, and the `stdout` and `stderr` that the run continues.
+    #[bilrost(tag(1), encoding(OsText))]
+    pub directory: PathBuf,
+    /// See `Outputs::workspace`.
+    #[bilrost(2)]
+    pub workspace: Option<WorkspaceAreas>,
 }
 
 impl StartProgram {
