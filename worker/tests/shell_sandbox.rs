@@ -188,6 +188,36 @@ fn a_program_finds_neither_keys_nor_other_processes_nor_other_slots(mut sandboxe
     assert_eq!(sandboxed.run(start), "2\n");
 }
 
+test_at_both_levels!(a_mount_point_may_be_deleted_on_the_machine_between_runs);
+fn a_mount_point_may_be_deleted_on_the_machine_between_runs(mut sandboxed: Sandboxed) {
+    // It is outside `/tmp`, which the sandbox replaces.
+    let homes = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("created");
+    fs::set_permissions(homes.path(), fs::Permissions::from_mode(0o755)).expect("set");
+    let points = ["missing", "ann", "bob/project"].map(|name| homes.path().join(name));
+    for point in &points[1..] {
+        fs::create_dir_all(point).expect("created");
+    }
+    sandboxed.dir.file("zg/tmp/shown", "a", 0o644);
+
+    for changes in [1, 2] {
+        let mut start = sandboxed.script(r#"for point; do cat "$point/shown"; done"#);
+        start.arguments.push("sh".into());
+        start.changes = changes;
+        for point in &points {
+            start.arguments.push(point.into());
+            start
+                .files
+                .mounts
+                .push(Mount::new(point, Source::Slot, "tmp"));
+        }
+        assert_eq!(sandboxed.run(start), "aaa");
+
+        for name in ["ann", "bob"] {
+            let _ = fs::remove_dir_all(homes.path().join(name));
+        }
+    }
+}
+
 test_at_both_levels!(no_path_leads_out_through_the_open_files_of_the_slot);
 fn no_path_leads_out_through_the_open_files_of_the_slot(mut sandboxed: Sandboxed) {
     symlink("/proc/self/fd", sandboxed.dir.path("zg/out/link")).expect("created");

@@ -4,9 +4,9 @@ use std::fmt::Display;
 use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use rustix::fs::{Mode, OFlags, ResolveFlags, fstat, openat2};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, unmount};
 
@@ -46,6 +46,14 @@ pub(crate) fn open_in_root(
 
 pub(crate) fn is_directory(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
+}
+
+/// True if an open file has been deleted. Some file systems count no links at all, so this also
+/// needs the note that the kernel appends to the file's path.
+pub(crate) fn is_deleted(file: &OwnedFd) -> bool {
+    let has_note = |path: PathBuf| path.as_os_str().as_encoded_bytes().ends_with(b" (deleted)");
+    fstat(file).is_ok_and(|found| found.st_nlink == 0)
+        && fs::read_link(descriptor_path(file)).is_ok_and(has_note)
 }
 
 pub(crate) fn open_path(path: &Path) -> io::Result<OwnedFd> {

@@ -16,7 +16,7 @@ use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat2};
 use rustix::io::Errno;
 
 use super::{MEMORY_DIRECTORIES, Sandbox};
-use crate::linux::path::{descriptor_path, open_in_root};
+use crate::linux::path::{descriptor_path, is_deleted, open_in_root};
 use crate::protocol::paths::{HOST, SLOT};
 
 /// Kernel file systems that are private to a sandbox. The host's instances expose other jobs, and
@@ -122,13 +122,11 @@ fn real_path(host: &OwnedFd, path: &Path) -> Result<PathBuf, Errno> {
     let file = open_in_root(host, path, PLACE, Mode::empty())?;
     let seen = fs::read_link(descriptor_path(&file)).map_err(|_| Errno::NAMETOOLONG)?;
 
-    let found = fstat(&file)?;
-    // The kernel appends a note to the path of a file that was deleted meanwhile.
-    if found.st_nlink == 0 && seen.as_os_str().as_bytes().ends_with(b" (deleted)") {
+    if is_deleted(&file) {
         return Err(Errno::NOENT);
     }
     // The sandbox shows `/dev/null` in its place.
-    if FileType::from_raw_mode(found.st_mode).is_block_device() {
+    if FileType::from_raw_mode(fstat(&file)?.st_mode).is_block_device() {
         return Err(Errno::ACCESS);
     }
 

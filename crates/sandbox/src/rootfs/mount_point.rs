@@ -22,7 +22,7 @@ use rustix::mount::{
     open_tree, unmount,
 };
 
-use crate::linux::path::{PRIVATE, descriptor_path};
+use crate::linux::path::{PRIVATE, descriptor_path, is_deleted};
 use crate::protocol::credentials::Credentials;
 use crate::security::user::AsUser;
 
@@ -72,7 +72,7 @@ impl PointKind {
 enum Entrance {
     Open(OwnedFd),
     Closed(OwnedFd),
-    /// A missing entry, a symlink or a file.
+    /// A missing or deleted entry, a symlink or a file.
     Other,
 }
 
@@ -92,7 +92,7 @@ impl MountPoints {
             let is_last = names.peek().is_none();
             if is_last && kind == PointKind::File {
                 return match openat(&at, name, PLACE, Mode::empty()) {
-                    Ok(file) if PointKind::of(&file)? == kind => Ok(file),
+                    Ok(file) if PointKind::of(&file)? == kind && !is_deleted(&file) => Ok(file),
                     Ok(_) | Err(_) => self.add(&at, name, kind, user, false),
                 };
             }
@@ -157,7 +157,7 @@ impl MountPoints {
                 ResolveFlags::NO_MAGICLINKS,
             )
             .ok()
-            .filter(|_| keeps_target)
+            .filter(|target| keeps_target && !is_deleted(target))
         };
 
         let device = fstat(parent)?.st_dev;
@@ -253,7 +253,9 @@ impl MountPoints {
 
 fn enter(parent: &OwnedFd, name: &OsStr, user: Option<&Credentials>) -> io::Result<Entrance> {
     let _acting = AsUser::of(user)?;
-    let Ok(directory) = openat(parent, name, PLACE | OFlags::DIRECTORY, Mode::empty()) else {
+    // A cover still shows an entry that the machine has deleted, but nothing can be mounted there.
+    let opened = openat(parent, name, PLACE | OFlags::DIRECTORY, Mode::empty());
+    let Some(directory) = opened.ok().filter(|directory| !is_deleted(directory)) else {
         return Ok(Entrance::Other);
     };
     // In a user namespace, `access` is the call that ignores the capabilities of this process.
