@@ -94,7 +94,8 @@ class Visitor:
         )
 
     def text(self):
-        return self.browser.find_element("css selector", "body").text
+        # A page that is being reloaded may have no body yet.
+        return "".join(body.text for body in self.browser.find_elements("css selector", "body"))
 
     def texts(self, selector):
         """The texts of the visible elements that match."""
