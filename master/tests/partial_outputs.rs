@@ -357,6 +357,30 @@ fn a_checkpoint_keeps_exactly_the_earlier_ones_that_it_refers_to() {
 }
 
 #[test]
+fn a_loss_after_a_new_checkpoint_does_not_count_as_a_crash() {
+    let mut log = Log::new(a_spec(1));
+    let grant = EpochGrant {
+        load_balancer: BALANCER,
+        boot: boot(1),
+        epoch: 1,
+    };
+    log.apply(grant.frame());
+    let mut state_after_loss = |attempt, saves| {
+        if saves {
+            log.saves(attempt, &[attempt as u8], &[], 1);
+        }
+        let items = [an_item(J1, 0, 1, attempt)];
+        log.apply(lost(1, (boot(1), 1), (W1, boot(1)), &items));
+        log.state()
+    };
+
+    for attempt in 1..=7 {
+        assert_eq!(state_after_loss(attempt, attempt <= 5), None);
+    }
+    assert_eq!(state_after_loss(8, false), Some(ChunkState::Failed));
+}
+
+#[test]
 fn a_job_has_started_with_the_attempt_of_its_first_checkpoint() {
     let mut log = Log::new(a_spec(1));
     log.writes(W1, 1, Cause::WorkerLost, b"only logs", 1);

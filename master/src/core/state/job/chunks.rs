@@ -4,6 +4,7 @@
 //! depends on the number of ranges, not of chunks, so that a job of billions of chunks is cheap
 //! until they run.
 
+use node::core::range_map::complement;
 use wire::result::{ChunkResult, earliest_start};
 use wire::run::{Alike, Run};
 use wire::{Cause, ChunkRange, ChunkState, JobId, NodeId, WallTime};
@@ -184,7 +185,8 @@ impl AcceptedJob {
     }
 
     /// Applies the loss of a worker. Chunks at that attempt are retried, or fail if they reached
-    /// the crash limit. An orderly stop does not count as a crash.
+    /// the crash limit. An orderly stop does not count as a crash. Neither does the loss of an
+    /// attempt that has saved a checkpoint, unless the job must never be repeated.
     pub fn lose(
         &mut self,
         range: ChunkRange,
@@ -196,13 +198,27 @@ impl AcceptedJob {
         changes.freed.extend(self.open_in(range));
 
         let unheld = self.unheld(range).into_iter();
-        let lost: Vec<(ChunkRange, Tries)> = unheld
-            .flat_map(|part| self.open_where(part, |tries| tries.attempt == attempt))
-            .collect();
-        for (piece, tries) in lost {
-            let crashes = tries.crashes + u32::from(is_crash);
-            let stops = tries.stops + u32::from(!is_crash);
-            if is_crash && crashes >= self.settings.retry.crash_limit || attempt == u32::MAX {
+        let mut lost = Vec::new();
+        for part in unheld {
+            let saved = self.partial_outputs.checkpointed(part, attempt);
+            let may_repeat = self.settings.retry.crash_limit > 0;
+            let unsaved = complement(part, saved.ranges_in(part)).into_iter();
+            let parts = saved
+                .ranges_in(part)
+                .map(|part| (part, is_crash && !may_repeat));
+            for (part, counts) in parts.chain(unsaved.map(|part| (part, is_crash))) {
+                let pieces = self.open_where(part, |tries| tries.attempt == attempt);
+                lost.extend(
+                    pieces
+                        .into_iter()
+                        .map(|(piece, tries)| (piece, tries, counts)),
+                );
+            }
+        }
+        for (piece, tries, counts) in lost {
+            let crashes = tries.crashes + u32::from(counts);
+            let stops = tries.stops + u32::from(!counts);
+            if counts && crashes >= self.settings.retry.crash_limit || attempt == u32::MAX {
                 self.tries.set(
                     piece,
                     Tries {
@@ -264,8 +280,9 @@ impl AcceptedJob {
 
         let mut tries = self.tries.of(chunk);
         if self.has_survived(chunk, attempt) {
-            tries.crashes = tries.crashes.saturating_sub(1);
-            tries.stops = tries.stops.saturating_add(1);
+            let forgiven = tries.crashes.min(1);
+            tries.crashes -= forgiven;
+            tries.stops = tries.stops.saturating_add(forgiven);
             tries.last_crash = None;
         }
         tries.survivor = Some(Survivor {

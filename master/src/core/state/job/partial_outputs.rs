@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::ChunkSet;
 use wire::result::{Bundle, ChunkResult};
 use wire::run::{Alike, Run};
 use wire::{Cause, ChunkRange, ChunkState, DecodeError, FileClass, FileId, StatusState};
@@ -103,6 +104,22 @@ impl PartialOutputs {
         if !files.is_empty() {
             self.references.insert((chunk, attempt), files);
         }
+    }
+
+    /// The chunks in `range` that have a checkpoint of this attempt.
+    pub(super) fn checkpointed(&self, range: ChunkRange, attempt: u32) -> ChunkSet {
+        let mut chunks = ChunkSet::new();
+        for saved in self
+            .by_attempt
+            .get(&attempt)
+            .into_iter()
+            .flat_map(|runs| runs.read(range))
+        {
+            if saved.result.checkpoint().is_some() {
+                chunks.insert(ChunkRange::one(saved.chunk));
+            }
+        }
+        chunks
     }
 
     /// True if the attempt has a checkpoint, and `result` would replace it with something else.
