@@ -361,9 +361,11 @@ impl Default for Records {
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Retention {
-    /// Ended jobs, with their code and outputs, are deleted after this time.
-    #[serde(deserialize_with = "node::settings::seconds")]
-    pub jobs_s: Duration,
+    /// If set, all ended jobs are deleted after this time, with their code and outputs, unless
+    /// `zg job keep` exempts them. Otherwise a job is deleted after 30 days, but not before its
+    /// owner has downloaded its result files.
+    #[serde(deserialize_with = "node::settings::optional_seconds")]
+    pub jobs_s: Option<Duration>,
     /// Unused files are deleted after this time, unless they are pinned.
     #[serde(deserialize_with = "node::settings::seconds")]
     pub idle_files_s: Duration,
@@ -371,12 +373,22 @@ pub struct Retention {
 
 impl Default for Retention {
     fn default() -> Self {
-        const DAY: u64 = 24 * 3_600;
-        let days = |days| Duration::from_secs(days * DAY);
         Self {
-            jobs_s: days(30),
-            idle_files_s: days(1),
+            jobs_s: None,
+            idle_files_s: Duration::from_hours(24),
         }
+    }
+}
+
+impl Retention {
+    /// How long after its end a job expires.
+    pub(crate) fn jobs(&self) -> Duration {
+        self.jobs_s.unwrap_or(Duration::from_hours(30 * 24))
+    }
+
+    /// True if a job does not expire before its result files have been downloaded.
+    pub(crate) fn awaits_downloads(&self) -> bool {
+        self.jobs_s.is_none()
     }
 }
 

@@ -1,8 +1,9 @@
 //! One master over a long time: no state grows without bound, and a wrong clock deletes nothing.
 
 use master::core::Event;
-use wire::change::{NodeStep, PinStep};
-use wire::{Duration, PeerId, Role};
+use wire::change::{JobStep, NodeStep, PinStep};
+use wire::result::{Bundle, ChunkResult};
+use wire::{Duration, JobId, PeerId, Role};
 
 use crate::ephemeral_workers::{add_ann, add_ephemeral_worker};
 use crate::ledger::genesis;
@@ -68,6 +69,67 @@ fn a_leap_of_the_clock_brings_a_deletion_forward_by_at_most_a_day() {
         pass_hours(&mut master, hours);
         assert_eq!(has(&master), expected, "{hours}");
     }
+}
+
+/// Finishes the only chunk of a job, with a result file.
+fn leave_a_file(master: &mut Scenario, job: JobId) {
+    let file = a_file(&job.0);
+    let bundle = Some(Bundle {
+        file: file.file,
+        index_length: 100,
+        ..Bundle::default()
+    });
+    let result = ChunkResult {
+        bundle,
+        ..a_result()
+    };
+    let batch = succeeded(W1, job, &[a_run(0, &[result])]).file(file);
+    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
+    master.receives(W1_PEER, batch.frame());
+}
+
+fn jobs_after_days(master: &mut Scenario, days: u32) -> usize {
+    pass_hours(master, days * 24);
+    master.core.state().jobs.len()
+}
+
+#[test]
+fn a_job_with_result_files_expires_only_after_its_download() {
+    let mut master = a_master().build();
+    master.receives(CLIENT_PEER, submit(1, J1, &a_spec(1)));
+    master.receives(CLIENT_PEER, change_job(J1, JobStep::MarkDownloaded));
+    leave_a_file(&mut master, J1);
+    assert_eq!(jobs_after_days(&mut master, 40), 1);
+
+    master.receives(CLIENT_PEER, change_job(J1, JobStep::MarkDownloaded));
+    assert_eq!(jobs_after_days(&mut master, 1), 0);
+}
+
+#[test]
+fn the_jobs_of_a_graph_stay_while_one_of_them_awaits_its_download() {
+    let mut master = a_master().build();
+    let jobs = [(J1, a_spec(1)), (J2, a_spec(1))];
+    master.receives(CLIENT_PEER, submit_graph(1, job(9), b"g", &jobs));
+    leave_a_file(&mut master, J1);
+    master.receives(CLIENT_PEER, cancel(2, J2, 0, 1));
+    assert_eq!(jobs_after_days(&mut master, 40), 2);
+
+    master.receives(CLIENT_PEER, change_job(J1, JobStep::MarkDownloaded));
+    assert_eq!(jobs_after_days(&mut master, 1), 0);
+}
+
+#[test]
+fn the_time_of_an_operator_applies_to_all_jobs_but_kept_ones() {
+    let mut master = a_master().keeping_jobs(HOUR).build();
+    for (request, job) in [(1, J1), (2, J2)] {
+        master.receives(CLIENT_PEER, submit(request, job, &a_spec(1)));
+        leave_a_file(&mut master, job);
+    }
+    master.receives(CLIENT_PEER, change_job(J1, JobStep::SetKept(true)));
+    assert_eq!(jobs_after_days(&mut master, 1), 1);
+
+    master.receives(CLIENT_PEER, change_job(J1, JobStep::SetKept(false)));
+    assert_eq!(jobs_after_days(&mut master, 1), 0);
 }
 
 #[test]

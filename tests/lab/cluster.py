@@ -225,6 +225,8 @@ class Cluster(AbstractContextManager):
         if name not in self._logins:
             first = self.laptop.shell(name, name, Person)
             log_in(self.operator, first, name)
+            if self.missing_capabilities:
+                first.ok("zg allow --copy")
             self._logins[name] = first.home
 
         person = self.laptop.shell(f"{next(self._home_numbers)}/{name}", name, Person)

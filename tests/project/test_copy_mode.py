@@ -1,11 +1,11 @@
 """In copy mode, a chunk runs in a private copy of the project and of `--input`, at another path.
 
-A bare worker has this mode by default, and any other with `--copy`. Both give the same results.
+A bare worker has this mode once the user has agreed, and any other with `--copy`. Both give the same results.
 """
 
 import pytest
 
-from lab import KINDS, until
+from lab import KINDS, tutorial, until
 
 pytestmark = pytest.mark.kinds("bare", ci=["rootless"], slow=["root"])
 
@@ -80,6 +80,25 @@ def test_a_program_in_the_home_and_outside_the_copy_is_refused_at_once(ann, copy
 
     # Nothing knows which programs a script calls.
     ann.notes(f". ~/venv/bin/activate; zg run {copy} -- true", "lacks your active environment")
+
+
+@pytest.mark.kinds("bare")
+@pytest.mark.needs("git")
+def test_the_readme_runs_in_a_built_checkout_after_one_question(ann):
+    tutorial.copy_examples(ann)
+    ann.write({".gitignore": "target\n", "target/CACHEDIR.TAG": "", "target/release/tool": "1\n"})
+    ann.ok("git init -q; truncate -s 1G target/build; zg allow --copy --remove")
+    _up, change_directory, run = tutorial.readme_block("--get .").splitlines()
+    ann.directory /= change_directory.removeprefix("cd ")
+
+    ann.fails(run, "absolute paths in scripts", "add --copy")
+    ann.reply(run, "[yes, no]", "yes")
+    ann.ok("test -s line.json")
+    ann.notes(run, "leaves out caches: ", "target")
+    assert [ann.run(step.command).code for step in tutorial.readme_steps()] == [1, 0, 0, 0]
+
+    ann.ok("zg run --get . --shell 'cd ../..; mkdir -p target/release; echo 2 > target/release/tool'")
+    ann.ok("rm ../../target/build; zg run -- cat ../../target/release/tool", "2\n")
 
 
 @pytest.mark.ci

@@ -173,7 +173,7 @@ def test_results_from_the_worker_of_another_account_are_not_trusted(programs):
         planted = "mkdir .git; touch .git/config real; ln -s ~/.ssh/id key; ln -s real near"
         run = f"zg run --no-input --project primes --node bob/bob-pc --shell '{planted}'"
         ann.fails(f"{run} --get work", "only to a new directory")
-        ann.notes(f"{run} --get bought", "left out bought/.git/config, bought/key")
+        ann.fails(f"{run} --get bought", "left out bought/.git/config, bought/key")
         ann.ok("ls -A bought", "near\nreal\n")
 
 

@@ -215,7 +215,8 @@ def test_no_chunk_finishes_with_an_input_that_another_has_changed(cluster, ann):
     ann.write({"data": "pristine\n"})
     read = 'cat data "$ZG_INPUT_DIR/data"'
     write = 'chmod u+w "$ZG_INPUT_DIR/data"; echo spoiled >> "$ZG_INPUT_DIR/data"'
-    run = "zg run --node worker1 --jobs 1"
+    # Landlock would refuse the write.
+    run = f"zg run --node worker1 --jobs 1 --writable {cluster.workers[0].directory}"
 
     ended = ann.run(f"{run} --array 1-4 --shell '{read}; [ $ZG_CHUNK = 2 ] || exit 0; {write}'")
 

@@ -317,11 +317,13 @@ def test_a_get_replaces_only_what_the_job_saw(ann):
 
 
 @pytest.mark.ci
-def test_a_merge_writes_all_or_nothing_and_a_cache_is_no_conflict(ann):
+def test_a_merge_sets_conflicts_aside_and_a_cache_is_no_conflict(ann):
     cache = "mkdir -p c; touch c/CACHEDIR.TAG; echo {x} > c/last; echo {x} > {x}.xml"
     ann.ok(f"zg run --param x=a,b --get . --merge --shell '{cache}'; cat a.xml b.xml")
-    ann.fails("zg run --param x=d,e --get . --merge --shell 'echo {x} | tee {x} > same'", "merge")
-    ann.ok("cat a.xml b.xml; ls d e same; true", "a\nb\n")
+
+    script = "echo {x} | tee {x} > same; echo line >> a.xml; echo new > b.xml"
+    ann.fails(f"zg run --param x=d,e --get . --merge --shell '{script}'", "wrote a.xml, same;")
+    ann.ok("cat d e a.xml b.xml .zg/conflicts/x=*/same", "d\ne\na\nnew\nd\ne\n")
 
 
 def test_an_input_elsewhere_keeps_its_path_or_gets_the_one_that_is_named(ann):
@@ -360,7 +362,7 @@ def test_a_pattern_and_a_get_reveal_no_hidden_file(ann):
     ann.fails("zg run --no-input --input '*' -- true", "a.sec is hidden")
     ann.ok("zg run --input a.sec -- cat a.sec", "S")
 
-    ann.notes("zg run --get . --shell ': > .zgignore'", "left out .zgignore")
+    ann.fails("zg run --get . --shell ': > .zgignore'", "left out .zgignore")
     ann.fails("zg -q run --get . -- ln -sf /etc/passwd b", "left out b: a symlink")
     ann.ok("zg run -- ls", "b\n")
 

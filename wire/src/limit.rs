@@ -32,6 +32,8 @@ pub const PROGRAM_SIZE_MAX: usize = MIB;
 pub const INPUTS_MAX: usize = 10_000;
 /// Maximum number of a job's mounts.
 pub const MOUNTS_MAX: usize = 256;
+/// Maximum number of writable directories of a job.
+pub const WRITABLE_MAX: usize = 2 * MOUNTS_MAX;
 /// Maximum total size of a job's arguments and environment, in bytes. Linux allows 2 MiB.
 pub const ARGUMENTS_SIZE_MAX: usize = MIB;
 /// Maximum size of a `submit_job`, in bytes. It must fit into a frame together with the header of a

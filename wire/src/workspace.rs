@@ -48,7 +48,6 @@ pub struct JobWorkspace {
     pub origin: WorkspaceOrigin,
     /// Further directories that come from the worker's own file system, even inside a root, if the
     /// worker has them: those that were detected as shared, and the workers' own network mounts.
-    /// They need no lease.
     #[bilrost(8)]
     pub in_place: Vec<UserPath>,
     /// The hidden paths, which need not exist. They are never part of a result. A sandbox masks
@@ -62,6 +61,10 @@ pub struct JobWorkspace {
     /// In a live workspace, the real paths of the inputs. They are read-only snapshots.
     #[bilrost(11)]
     pub inputs: Vec<UserPath>,
+    /// The temporary directories, such as `/tmp`, that are part of the workspace. They begin with
+    /// only the roots in them, and a program's files there are results.
+    #[bilrost(12)]
+    pub temporary: Vec<UserPath>,
 }
 
 /// A file or directory of a workspace that programs see at a path.

@@ -9,6 +9,7 @@ pub(crate) mod file_error;
 pub(crate) mod gpu_monitor;
 pub(crate) mod gpus;
 pub(crate) mod health_command;
+pub(crate) mod lookup;
 pub(crate) mod machine_use;
 pub mod missing_capabilities;
 mod nvidia_smi;

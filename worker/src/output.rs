@@ -7,6 +7,7 @@ pub(crate) mod merge;
 pub(crate) mod outbox;
 mod output_reader;
 pub(crate) mod pack;
+pub(crate) mod refused_write;
 pub(crate) mod upload;
 
 use std::collections::BTreeMap;

@@ -149,6 +149,11 @@ impl RunState {
         plan.expect("the core refers to known jobs only").clone()
     }
 
+    /// See `CurrentRun::note_covered_path`.
+    pub(crate) fn note_covered_path(&mut self, index: SlotIndex) {
+        self.slots.current(index).note_covered_path(&self.host.name);
+    }
+
     /// Plans the run of a slot that is ready, and returns the command for its slot process.
     pub(crate) fn prepare_run(&mut self, index: SlotIndex) -> Result<StartProgram, ProgramError> {
         let slot = self.slots.at(index);

@@ -9,7 +9,7 @@ use crate::site::slot_dir::{EXECUTABLE, SlotDir, end, failure, install, run, sta
 use crate::site::{Site, TIMEOUT, children, wait_until, words};
 use sandbox::{
     BackendOrder, Mount, OverlayOrder, RunFiles, RunInputs, SlotLink, SlotSettings, Source,
-    StartProgram,
+    StartProgram, Writable,
 };
 use wire::job::{Input, Invocation, JobInputs, JobOutputs, JobSpec};
 use wire::{ArraySpec, Cause, SandboxLevel};
@@ -216,6 +216,26 @@ fn a_mount_point_may_be_deleted_on_the_machine_between_runs(mut sandboxed: Sandb
             let _ = fs::remove_dir_all(homes.path().join(name));
         }
     }
+}
+
+test_at_both_levels!(the_machine_is_read_only_except_for_the_writable_directories);
+fn the_machine_is_read_only_except_for_the_writable_directories(mut sandboxed: Sandboxed) {
+    let machine = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("created");
+    let shared = machine.path().join("shared");
+    fs::create_dir(&shared).expect("created");
+    for directory in [machine.path(), &shared] {
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o777)).expect("set");
+    }
+
+    let script = r#"touch "$0/shared/a" /tmp/a /dev/shm/a a; touch "$0/a" 2>&1 | cut -d: -f3"#;
+    let mut start = sandboxed.script(script);
+    start.arguments.push(machine.path().into());
+    start.files.writable = Some(Writable {
+        directories: vec![shared.clone()],
+    });
+
+    assert_eq!(sandboxed.run(start), " Read-only file system\n");
+    assert!(shared.join("a").exists());
 }
 
 test_at_both_levels!(no_path_leads_out_through_the_open_files_of_the_slot);

@@ -70,6 +70,7 @@ pub fn job(job: &JobRecord) -> JobJson {
         files_lost: job.files_lost,
         stored_bytes: job.stored,
         expires_at: job.expires_at.and_then(time),
+        is_kept: job.is_kept,
         reused: job.reused,
         owner: owner(job),
         reason: logged_reason(job).map(|reason| reason.code),

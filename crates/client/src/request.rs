@@ -441,6 +441,12 @@ pub struct JobRequest {
     /// File mode creation mask for the program, e.g. 077 [default: your umask]
     #[arg(long, value_name = "MASK", help_heading = MACHINE)]
     pub umask: Option<Umask>,
+    /// Let the program write to this directory of its worker, where the files then stay
+    ///
+    /// The worker's other directories are read-only, unless they are shared, temporary or on a
+    /// network mount.
+    #[arg(long, value_name = "DIR", help_heading = MACHINE)]
+    pub writable: Option<Vec<Text>>,
     /// Use the machine's /tmp in the sandbox instead of a private one
     #[arg(long, help_heading = MACHINE)]
     pub host_tmp: bool,

@@ -539,7 +539,11 @@ fn write_results(
     match pages.damaged.first() {
         Some(damaged) => Err(Problem::internal(damaged.clone())),
         None => archive.finish().map_err(failed),
+    }?;
+    if selector.is_whole() {
+        connection.mark_downloaded([job].into_iter())?;
     }
+    Ok(())
 }
 
 /// Streams the output of a chunk from `offset`, or its last `tail` bytes. With `follow`, continues

@@ -1,6 +1,7 @@
 //! Decides what a job needs from the machines of its workers, and when its chunks need a lease.
 
 use wire::job::{HostAccess, JobAdditions, JobSpec};
+use wire::path::UserPath;
 
 /// Returns the first host option of the job: an option that gives it more access to the
 /// worker's machine than the sandbox does.
@@ -15,6 +16,7 @@ pub fn host_option(spec: &JobSpec) -> Option<&'static str> {
         truncates: _,
         umask: _,
         stack_limit: _,
+        writable: _,
     } = &spec.host;
     let options = [
         ("--no-sandbox", *no_sandbox),
@@ -57,6 +59,26 @@ pub fn shares_paths(spec: &JobSpec) -> bool {
     host.cwd.is_some() || has_streams || !spec.project.shared_paths().is_empty()
 }
 
+/// Returns the directories of the machine in which programs may write, if the others are read-only.
+pub fn writable_directories(spec: &JobSpec) -> Option<&[UserPath]> {
+    let host = &spec.host;
+    let is_unrestricted = host.cwd.is_some() || host.no_sandbox;
+    let writable = host.writable.as_ref().filter(|_| !is_unrestricted)?;
+    Some(&writable.paths)
+}
+
+/// Returns true if programs may write to a shared directory or a network mount. Two attempts of a
+/// chunk must not do that at once.
+pub fn may_write_in_place(spec: &JobSpec) -> bool {
+    writable_directories(spec).is_some_and(|paths| !paths.is_empty())
+}
+
+/// Returns true if chunks need a lease only because they may write in place. Most of them never do.
+/// So they are leased while they are still queued, and a young one moves soon if its worker is lost.
+pub fn has_short_lease(spec: &JobSpec) -> bool {
+    may_write_in_place(spec) && !forbids_overlap(spec)
+}
+
 /// Returns true if a run must be known to have exited before the next attempt of its chunk
 /// starts.
 pub fn forbids_overlap(spec: &JobSpec) -> bool {
@@ -70,5 +92,6 @@ pub fn is_leased(spec: &JobSpec, additions: &JobAdditions) -> bool {
         || spec.redundancy.is_some()
         || additions.redundant_run.is_some()
         || additions.service.is_some();
-    !is_exempt && (forbids_overlap(spec) || spec.requirements.members.is_some())
+    let has_members = spec.requirements.members.is_some();
+    !is_exempt && (forbids_overlap(spec) || may_write_in_place(spec) || has_members)
 }

@@ -14,7 +14,7 @@ use std::{fs, io};
 
 use crate::path_walk::{PathWalk, Step};
 
-pub use top::{TopDirectory, top_directories};
+pub use top::{TopDirectory, empty_top_directories, top_directories};
 
 /// The types of the kernel's network file systems.
 const NETWORK_TYPES: [&str; 16] = [

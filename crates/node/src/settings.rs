@@ -133,6 +133,11 @@ pub fn seconds<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error>
     u64::deserialize(from).map(Duration::from_secs)
 }
 
+/// Like `seconds`, for an optional duration. The field also needs `default`.
+pub fn optional_seconds<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    seconds(from).map(Some)
+}
+
 /// Deserializes a value that is written as a string, such as an id.
 pub fn text<'de, T: FromStr<Err: Display>, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
     String::deserialize(from)?.parse().map_err(D::Error::custom)

@@ -56,7 +56,7 @@ pub use process::live::{ATTACH_DESCRIPTOR, HELPER_DESCRIPTORS};
 pub use process::setup::{UnsupportedKernel, check_kernel};
 pub use protocol::credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials, USER_FILES};
 pub use protocol::files::{
-    BackendOrder, CopyOrder, Mount, OverlayOrder, RunFiles, RunInputs, Source, Writes,
+    BackendOrder, CopyOrder, Mount, OverlayOrder, RunFiles, RunInputs, Source, Writable, Writes,
 };
 pub use protocol::outputs::{OuterArea, Outputs, SharedInputs, WorkingDirectory, WorkspaceAreas};
 pub use protocol::pack::{PackOrder, PackScope};

@@ -25,6 +25,7 @@ use crate::cgroup::{Group, Memory};
 use crate::linux::clock::now;
 use crate::linux::descriptors;
 use crate::linux::process_tree as tree;
+use crate::protocol::MESSAGE_SIZE_MAX;
 use crate::protocol::outcome::RunEnd;
 use crate::protocol::pack::PackOrder;
 use crate::protocol::paths::WORKER_NAME;
@@ -226,6 +227,12 @@ impl SlotLink {
     pub fn stop_pack(&mut self, number: u64) {
         self.send(&SlotCommand::StopPack { number })
             .expect("a command without strings is never too long");
+    }
+
+    /// Appends a note to the standard error of a run with checkpoints.
+    pub fn note_failed_save(&mut self, run: u64, why: &str) {
+        let why = why[..why.floor_char_boundary(MESSAGE_SIZE_MAX)].to_owned();
+        self.send_if_unfinished(run, &SlotCommand::NoteFailedSave { run, why });
     }
 
     /// Kills a session command.

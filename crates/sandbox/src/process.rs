@@ -516,6 +516,12 @@ impl SlotProcess {
                 }
                 self.drop_waiting(run, Signal::KILL);
             }
+            SlotCommand::NoteFailedSave { run, why } => {
+                if let Some(running) = self.running.as_ref().filter(|running| running.run == run) {
+                    let note = format!("zg: a periodic checkpoint could not be stored: {why}\n");
+                    running.save_notes.note(&note);
+                }
+            }
             SlotCommand::Signal {
                 run,
                 number,

@@ -80,6 +80,9 @@ pub enum SlotCommand {
     /// Change the `lease_end` of a run, and thaw the run if it is frozen.
     #[bilrost(tag(10), message)]
     Renew { run: u64, lease_end: u64 },
+    /// Tell the user why a checkpoint of a run could not be stored.
+    #[bilrost(tag(11), message)]
+    NoteFailedSave { run: u64, why: String },
 }
 
 /// A report from a slot process to the worker: `Ready` first, then exactly one `Exited` or `Failed`
@@ -206,7 +209,7 @@ pub(crate) fn first_of<T: for<'a> Record<'a>>(buffer: &[u8]) -> io::Result<Optio
     Ok(Some((record, frame.rest)))
 }
 
-choice_record!(SlotCommand, 1 - 10);
+choice_record!(SlotCommand, 1 - 11);
 
 impl SlotCommand {
     /// Appends this command's frame.

@@ -39,6 +39,7 @@ pub(crate) mod live;
 mod mount_point;
 mod pids;
 mod pivot_root;
+mod read_only;
 
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
@@ -110,6 +111,8 @@ pub(crate) struct Sandbox {
     /// The paths that `mounted` had when they were mounted.
     mounted_at: Vec<PathBuf>,
     points: MountPoints,
+    /// True once the machine's directories are read-only.
+    is_protected: bool,
     /// The last mount that a run without a sandbox has had on the machine.
     on_machine: Option<PathBuf>,
     /// The seccomp and Landlock confinement. Set if the programs belong to a different account than
@@ -156,6 +159,7 @@ impl Sandbox {
             mounted: Vec::new(),
             mounted_at: Vec::new(),
             points: MountPoints::default(),
+            is_protected: false,
             on_machine: None,
             seccomp_landlock: None,
         };
@@ -253,6 +257,12 @@ impl Sandbox {
             let home = files.home.as_ref().and_then(|home| home.to_str());
             let home = home.filter(|home| !home.contains([':', '\n']));
             self.add_user(user, home.unwrap_or(CLUSTER_USER_HOME))?;
+        }
+
+        if let Some(writable) = files.writable.as_ref().filter(|_| !self.is_protected) {
+            self.unmount_all()?;
+            read_only::protect_machine(&writable.directories)?;
+            self.is_protected = true;
         }
 
         if !self.has_mounts_of(start) {

@@ -6,7 +6,7 @@ use sim::network::Host;
 use sim::process::{Behaviour, Ending};
 use sim::scenario::Scenario;
 use sim::world::{LOAD_BALANCER, MASTER};
-use wire::job::{Dependency, JobAdditions};
+use wire::job::{Dependency, JobAdditions, WritableDirectories};
 use wire::quota::QuotaChange;
 use wire::workspace::JobWorkspace;
 use wire::{ChunkState, DependencyKind, Duration, JobId};
@@ -20,6 +20,12 @@ fn lasting(seconds: u32) -> JobPlan {
 fn on_shared_paths(seconds: u32) -> JobPlan {
     let mut plan = lasting(seconds);
     plan.spec.host.cwd = Some(b"/shared".to_vec());
+    plan
+}
+
+fn writing_to(paths: &[&str], mut plan: JobPlan) -> JobPlan {
+    let paths = paths.iter().map(|path| (*path).into()).collect();
+    plan.spec.host.writable = Some(WritableDirectories { paths });
     plan
 }
 
@@ -48,7 +54,7 @@ fn start(cluster: &mut Scenario, plan: JobPlan) -> Started {
 #[test]
 fn output_files_and_a_declared_shared_directory_need_a_lease_like_cwd() {
     let is_leased = |plan: &JobPlan| job::is_leased(&plan.spec, &JobAdditions::default());
-    assert!(!is_leased(&lasting(1)));
+    assert!(!is_leased(&lasting(1)) && !is_leased(&writing_to(&[], lasting(1))));
 
     let mut with_stdout = lasting(1);
     with_stdout.spec.host.stdout = Some(b"/shared/out".to_vec());
@@ -195,6 +201,55 @@ fn any_other_run_waits_a_tenth_of_its_age() {
 
     cluster.run(4 * SECOND);
     assert_eq!(cluster.history(job, 0), [(holder, 1), (idle, 2)]);
+}
+
+#[test]
+fn a_young_run_that_may_write_in_place_is_frozen_and_moves_within_30_seconds() {
+    let mut cluster = Scenario::with_workers(2);
+    let Started { job, holder, idle } = start(&mut cluster, writing_to(&["/nfs"], lasting(25)));
+
+    cluster.isolate(holder);
+    cluster.run(18 * SECOND);
+    assert_eq!(cluster.history(job, 0), [(holder, 1)]);
+
+    cluster.run(10 * SECOND);
+    assert_eq!(cluster.history(job, 0), [(holder, 1), (idle, 2)]);
+    assert_eq!(cluster.runs(job, 0)[0].ended, None, "it is frozen");
+    cluster.settle();
+}
+
+#[test]
+fn an_old_run_that_may_write_in_place_waits_a_tenth_of_its_age() {
+    let mut cluster = Scenario::with_workers(2);
+    let Started { job, holder, .. } = start(&mut cluster, writing_to(&["/nfs"], lasting(650)));
+    cluster.run(600 * SECOND);
+
+    cluster.isolate(holder);
+    cluster.run(50 * SECOND);
+    cluster.settle();
+
+    assert_eq!(cluster.history(job, 0), [(holder, 1)]);
+}
+
+#[test]
+fn short_chunks_that_may_write_in_place_share_their_leases_and_do_not_wait() {
+    const CHUNKS: u32 = 1_000;
+    let run = |paths| {
+        let mut cluster = Scenario::with_workers(1);
+        let submitted_at = cluster.world.now;
+        let short = JobPlan::new(CHUNKS, Behaviour::lasting(SECOND / 1_000));
+        let job = cluster.submit(writing_to(paths, short));
+        cluster.until_ended(job);
+
+        let worker = cluster.world.workers().next().unwrap();
+        let requests = cluster.sent::<wire::LeaseRequest>(worker, MASTER).len();
+        let (ended_at, _) = cluster.runs(job, CHUNKS - 1)[0].ended.unwrap();
+        (requests as u32, ended_at.since(submitted_at))
+    };
+
+    let (free, leased) = (run(&[]), run(&["/nfs"]));
+    assert!(free.0 == 0 && leased.0 < CHUNKS / 20, "{leased:?}");
+    assert!(leased.1 < free.1 * 21 / 20, "{leased:?} {free:?}");
 }
 
 #[test]

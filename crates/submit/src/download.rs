@@ -1,6 +1,7 @@
 //! `zg job get` and `--get`: copies results to a local directory, or has transfer jobs write them
 //! to a URL. The content of a local file is never lost without `--force`.
 
+mod appends;
 mod check;
 mod destination;
 mod directory;
@@ -40,7 +41,7 @@ pub struct DownloadOptions {
 pub struct Downloaded {
     /// The exit code of the command.
     pub exit: u8,
-    /// `None` if there were no results, or if they could not be merged.
+    /// `None` if there were no results.
     pub summary: Option<Summary>,
 }
 
@@ -87,12 +88,17 @@ pub fn download(
     }
 
     let mut local = LocalResults::new(connection, found, directory, options)?;
-    local.is_one_chunk = selection.results.pattern.is_none()
-        && matches!(&listings[..], [(.., pages)] if pages.is_single());
+    let is_one_chunk = matches!(&listings[..], [(.., pages)] if pages.is_single());
+    local.applies_deletions =
+        selection.results.pattern.is_none() && (is_one_chunk || options.merge);
+    let prefix = listings
+        .iter()
+        .find_map(|(.., pages)| pages.partial_directory());
+    let prefix = prefix.map_or_default(|state| format!("{state}/"));
     let has_directories = listings
         .iter()
         .any(|(.., pages)| pages.names.has_directories());
-    if selection.is_whole() && has_directories {
+    if selection.is_whole() && has_directories && !options.merge {
         local.look_for_leftovers();
     }
 
@@ -120,8 +126,16 @@ pub fn download(
             }
         }
 
+        if selection.is_whole() && pages.damaged.is_empty() {
+            local.remove_stale(
+                job,
+                as_path(below.as_deref().unwrap_or_default()),
+                &mut pages.names,
+            )?;
+        }
+
         if count == 0 && below.is_none() {
-            local.warn_of_leftovers(notes);
+            local.note_omissions(notes);
             let exit = missing::report(
                 notes,
                 job,
@@ -129,6 +143,9 @@ pub fn download(
                 count,
                 selection.results.pattern.is_some(),
             )?;
+            if exit == 0 && selection.is_whole() {
+                connection.mark_downloaded([job].into_iter())?;
+            }
             return Ok(Downloaded {
                 exit,
                 summary: None,
@@ -147,21 +164,21 @@ pub fn download(
         }
     }
 
-    let is_refused = options.merge && !local.write_merged(connection, merged)?;
+    if options.merge {
+        local.write_merged(connection, merged, prefix.as_bytes())?;
+    }
     let has_failed = local.has_failed();
     missing::report_failures(notes, &local.fetched.failed);
-    let mut exit = u8::from(has_failed || local.is_incomplete);
+    let mut exit = u8::from(has_failed || local.is_incomplete());
     let mut summary = None;
-    if is_refused {
-        let number = found.number;
-        notes.warn(&format!(
-            "zg: nothing was merged. For one directory per chunk, run: zg get {number} job-{number}"
-        ));
-    } else if total == 0 && !has_failed {
+    if total == 0 && !has_failed {
         exit = missing::report_empty_graph(notes, found);
     } else {
         local.note_omissions(notes);
         summary = Some(local.summary());
+    }
+    if exit == 0 && selection.is_whole() {
+        connection.mark_downloaded(parts.iter().map(|(job, _)| job))?;
     }
     Ok(Downloaded { exit, summary })
 }

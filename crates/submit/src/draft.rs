@@ -12,16 +12,19 @@
 
 mod build;
 mod complete;
+mod copy_consent;
 pub mod graph_file;
 mod inputs;
 mod observe;
 mod upload;
+mod worker_data;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
+use client::admin::usage::largest_jobs;
 use client::report::{Failure, Notes};
 use client::request::{Referents, StoredSource, Text};
 use client::{
@@ -32,7 +35,7 @@ use content::Source;
 use job::{ObjectList, without_dots};
 use wire::job::{InputRole, TablePart};
 use wire::path::RelativePath;
-use wire::{FileAddress, limit};
+use wire::{ErrorCode, FileAddress, limit};
 
 use crate::environment::consent;
 use crate::local::program::Program;
@@ -103,6 +106,8 @@ struct DraftBuilder<'a> {
     imports: Vec<Import>,
     /// The objects that the URLs in rows resolve to, as far as they have been listed.
     objects: ObjectList,
+    /// The directories of workers that the current job reads.
+    worker_data: worker_data::WorkerData,
 }
 
 /// Builds the job of a request, and stores its files. `resume` is the value of `--resume`.
@@ -179,6 +184,7 @@ impl<'a> DraftBuilder<'a> {
             sharing: None,
             imports: Vec::new(),
             objects: ObjectList::default(),
+            worker_data: Default::default(),
         }
     }
 
@@ -201,6 +207,9 @@ impl<'a> DraftBuilder<'a> {
         };
 
         let mut selection = select(job, self.notes)?;
+        if mode.needs_copy_consent(&request, &seen.surroundings, &selection.project) {
+            copy_consent::ask(self.connection, self.notes, &seen.surroundings.sharing)?;
+        }
         let additions = self.additions(job, &mut selection)?;
         let definition = build::definition(job, seen.options, &selection, additions);
 
@@ -251,6 +260,7 @@ impl<'a> DraftBuilder<'a> {
             stores: request.stores.clone(),
         };
         if let Some(inheritance) = mode.inheritance(surroundings, project) {
+            additions.environment.is_git_index_stale = selection.is_git_index_stale;
             let environment = &mut additions.environment;
             let offered = environment.offered(inheritance, selection.is_program_unknown);
             let consent = consent::decide(self.connection, self.notes, &offered)?;
@@ -335,7 +345,8 @@ impl<'a> DraftBuilder<'a> {
             self.notes.warn(&warning);
         }
 
-        self.upload()?;
+        self.upload()
+            .map_err(|failure| self.with_largest_jobs(failure))?;
         self.prepared.graph.resumed = resume::decide(
             self.connection,
             self.notes,
@@ -353,6 +364,19 @@ impl<'a> DraftBuilder<'a> {
             self.prepared.imports.push(submitted);
         }
         Ok(self.prepared)
+    }
+
+    /// Full storage deletes no job early, so the user has to choose one.
+    fn with_largest_jobs(&mut self, failure: Failure) -> Failure {
+        let jobs = failure
+            .has_code(ErrorCode::DiskFull)
+            .then(|| self.connection.jobs(true));
+        match jobs.and_then(Result::ok).and_then(largest_jobs) {
+            Some((names, largest)) => failure.hint(format!(
+                "The largest jobs are {names}. To delete one: zg job remove {largest}"
+            )),
+            None => failure,
+        }
     }
 
     /// The address of a file, which the request may then use even if the file is not stored yet.

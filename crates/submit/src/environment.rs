@@ -90,6 +90,8 @@ pub(crate) struct Environment {
     secrets: Vec<String>,
     /// The variables of the shell that submits the job.
     shell: Values,
+    /// See `git::hides_change`.
+    pub is_git_index_stale: bool,
 }
 
 impl Environment {
@@ -109,6 +111,7 @@ impl Environment {
             inherited: request.inherited.clone(),
             secrets: request.secret.clone(),
             shell,
+            is_git_index_stale: false,
         };
 
         let mut prefixes = Vec::from_iter(request.env_all.then_some(&b""[..]));
@@ -213,7 +216,7 @@ impl Environment {
         }
     }
 
-    /// Makes git trust its index, and keeps it from rewriting the index.
+    /// Makes git trust its index unless that is stale, and keeps it from rewriting the index.
     fn add_git_settings(&mut self, names: &TemplateNames<'_>) {
         const COUNT: &str = "GIT_CONFIG_COUNT";
         let own = self
@@ -229,7 +232,10 @@ impl Environment {
                 .all(|part| self.has(&format!("GIT_CONFIG_{part}_{at}").into()))
         };
         let mut count = (0..own.unwrap_or(0)).take_while(is_sent).count();
-        for (key, value) in git::SETTINGS {
+        let settings = git::SETTINGS
+            .into_iter()
+            .filter(|_| !self.is_git_index_stale);
+        for (key, value) in Vec::from_iter(settings) {
             for (part, text) in [("KEY", key), ("VALUE", value)] {
                 self.inherit(format!("GIT_CONFIG_{part}_{count}={text}").into());
             }

@@ -3,6 +3,8 @@
 //! The choice is pure. It depends on the options and on the machines, never on the command or on
 //! what a file contains.
 
+use std::path::PathBuf;
+
 use client::JobRequest;
 use client::report::{Failure, listed};
 use client::request::StoredSource;
@@ -10,7 +12,8 @@ use wire::job::{InputRole, Project};
 
 use crate::environment::Inheritance;
 use crate::surroundings::Surroundings;
-use crate::workspace::kinds::PathKinds;
+use crate::workspace::Rule;
+use crate::workspace::kinds::{PathKind, PathKinds};
 
 /// The kind of command that submits a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,7 +53,7 @@ impl Submission {
         if request.submit_dir.is_some() || request.places.is_some() || has_project_dir(request) {
             Self::Definition
         } else if matches!(caller, Caller::Buyer | Caller::Slurm)
-            || is_paid(request)
+            || request.is_paid()
             || request.noop
         {
             Self::Explicit
@@ -77,11 +80,6 @@ pub(crate) fn has_project_dir(request: &JobRequest) -> bool {
             source.path.is_empty()
                 || matches!(InputRole::of(source.path.as_bytes()), InputRole::Layer(_))
         })
-}
-
-/// True for a job that may run on the workers of strangers.
-pub(crate) fn is_paid(request: &JobRequest) -> bool {
-    request.protocol.is_some() || request.researcher.is_some() || request.redundancy.is_some()
 }
 
 /// The files that chunks see, and the directory in which they run.
@@ -195,6 +193,49 @@ impl Mode {
     /// True if chunks get a copy of the selected files, because those would otherwise need a mount.
     pub(crate) fn copies(&self, request: &JobRequest, selected: &Project) -> bool {
         self.delivery != Delivery::Mount && selected.needs_mount(request.image.is_some())
+    }
+
+    /// True if copy mode was not requested, and the job may run on other machines.
+    pub(crate) fn needs_copy_consent(
+        &self,
+        request: &JobRequest,
+        surroundings: &Surroundings,
+        selected: &Project,
+    ) -> bool {
+        self.delivery == Delivery::DefaultCopy
+            && self.copies(request, selected)
+            && !self.has_live_files_in_place
+            && !surroundings.sharing.is_only_this_computer
+    }
+
+    /// The directories of the workers in which programs may write, besides those of `--writable`.
+    pub(crate) fn writable(
+        &self,
+        request: &JobRequest,
+        surroundings: &Surroundings,
+        selected: &Project,
+    ) -> Vec<PathBuf> {
+        let is_mounted = selected.workspace.is_some() && self.delivery == Delivery::Mount;
+        // A reused chunk could not repeat a write.
+        if !self.inherits || is_mounted && request.is_cached() {
+            return Vec::new();
+        }
+
+        let Surroundings { sharing, rules, .. } = surroundings;
+        let rules = rules.paths.iter();
+        let of_rules = rules.filter(|(_, rule)| matches!(rule, Rule::Shared | Rule::Writable));
+        let mut paths = Vec::from_iter(of_rules.map(|(path, _)| path.clone()));
+        paths.extend(
+            sharing
+                .shared
+                .iter()
+                .chain(&sharing.network_mounts)
+                .cloned(),
+        );
+
+        // The workspace covers some of them.
+        paths.retain(|path| !is_mounted || self.kinds.of(path) != Some(PathKind::Workspace));
+        paths
     }
 
     /// See `JobInputs::has_live_files`.

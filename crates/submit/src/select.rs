@@ -7,6 +7,7 @@ mod chunk_files;
 mod command_paths;
 mod overlap;
 mod plain;
+mod temporary;
 mod workspace;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -70,6 +71,8 @@ pub(crate) struct Selection {
     pub urls: BTreeMap<String, bool>,
     /// The paths of the inputs that all chunks use in place.
     pub in_place: Vec<Text>,
+    /// True if a tracked file has a change that git could miss. See `git::hides_change`.
+    pub is_git_index_stale: bool,
     /// See `CommandPaths::is_program_unknown`.
     pub is_program_unknown: bool,
 }

@@ -1,7 +1,6 @@
 //! What `zg` has observed about one job: its computer, its cluster, and the things that its options
 //! name. `draft/observe.rs` collects these values, and the later steps only read them.
 
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -60,10 +59,8 @@ impl Inputs {
     /// True for an absolute path in a directory that only the workers have. Chunks use such an
     /// input in place.
     pub(crate) fn is_only_on_workers(&self, path: &Path) -> bool {
-        // With `SRC:DST`, the file would have to be uploaded.
-        let is_placed = path.as_os_str().as_bytes().contains(&b':');
         let mut directories = self.directories_of_workers.iter();
-        !is_placed && directories.any(|directory| path.starts_with(directory))
+        directories.any(|directory| path.starts_with(directory))
     }
 }
 

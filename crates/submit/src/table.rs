@@ -41,13 +41,16 @@ pub struct LocalRows {
     replace: Option<Text>,
 }
 
+/// Begins a path on the workers.
+pub(crate) const WORKER_PREFIX: &str = "worker:";
+
 /// Supplies the factors of a table that are not on this machine.
 pub trait RemoteRows {
     /// Returns the file of the stored factor at this index, which is already an input of the
     /// request.
     fn stored(&mut self, position: usize) -> Result<Vec<u8>, Failure>;
 
-    /// The rows of the objects that a URL names.
+    /// The rows of the objects that a URL names, or of the files on a worker.
     fn objects(&mut self, column: &str, url: &Text) -> Result<Cells, Failure>;
 
     /// The content of one object.
@@ -85,6 +88,14 @@ impl LocalRows {
                     remote
                         .objects(&column, &url)
                         .inspect(|_| url_columns.push(column))?
+                }
+                TableSource::EachFile(word)
+                    if let (column, path) = split_column(word, FILE_COLUMN)
+                        && path.0.starts_with(WORKER_PREFIX.as_bytes()) =>
+                {
+                    remote
+                        .objects(&column, &path)
+                        .inspect(|_| file_columns.push(column))?
                 }
                 TableSource::EachFile(word) => {
                     files(word).inspect(|(columns, _)| file_columns.extend(columns.clone()))?

@@ -202,7 +202,7 @@ impl Transfers {
         let stored = store_bytes(connection, text.as_bytes(), Default::default())?;
         request.stdin = Some(stored.address.to_string().into());
 
-        let lines = run(connection, notes, request, &what)?;
+        let lines = run_for_output(connection, notes, request, &what)?;
         let lines = serde_json::Deserializer::from_slice(&lines).into_iter();
         let lines: Option<Vec<Vec<ListedObject>>> = lines.map(Result::ok).collect();
         let lines = lines.filter(|it| it.len() == urls.len() && it.iter().all(|it| !it.is_empty()));
@@ -265,7 +265,7 @@ impl Transfers {
         let mut request = self.request(connection, "read", &[url], &["get", "-"])?;
         let arguments = [&object.url, &object.version, &size].map(escape_placeholders);
         request.command.extend(arguments.map(Text));
-        run(connection, notes, request, &format!("read {url}"))
+        run_for_output(connection, notes, request, &format!("read {url}"))
     }
 }
 
@@ -290,7 +290,7 @@ fn store_bytes(
 
 /// Runs a transfer of one chunk, deletes its job, and returns its standard output. `what` follows
 /// "cannot" in an error.
-fn run(
+pub(crate) fn run_for_output(
     connection: &mut Connection,
     notes: &dyn Notes,
     mut request: JobRequest,

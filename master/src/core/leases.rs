@@ -147,7 +147,8 @@ impl Core {
                     holder.attempt,
                     holding::RUNNING,
                 ));
-                wait_ms = Some(holder.wait_ms.min(wait_ms.unwrap_or(u64::MAX)));
+                let own_ms = job.leased_wait_ms(holder);
+                wait_ms = Some(own_ms.min(wait_ms.unwrap_or(u64::MAX)));
             }
         }
 

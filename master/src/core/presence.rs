@@ -609,8 +609,10 @@ impl Presence {
         within: ChunkRange,
     ) -> BTreeMap<u32, ReportedRun> {
         let mut runs = self.reported_runs_of(job, within);
+        let are_queued = job.settings.is_leased && !job.leases_only_runs();
         for (chunk, holder) in job.holders_in(within) {
             if job.is_led_by(chunk, holder.of.worker)
+                && !(are_queued && job.open.contains(chunk))
                 && let Some(run) = ReportedRun::of_lease(job, chunk, holder)
             {
                 runs.entry(chunk).or_insert(run);

@@ -19,6 +19,8 @@ pub(super) struct RetentionClock {
     spare_at: Instant,
     /// Earliest time of the next search for results that were written to a store.
     drop_at: Instant,
+    /// Earliest time of the next search for expired jobs among those that stay.
+    search_at: Instant,
 }
 
 /// While storage is full, unused files of `SPARE_BYTES` are deleted at this interval.
@@ -27,6 +29,9 @@ const SPARE_BYTES: u64 = 1 << 30;
 
 /// The interval between deleting the contents of results that were written to a store.
 const DROP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause after a search that has found no expired job, for each job that it may have examined.
+const SEARCH_PAUSE: Duration = Duration::from_millis(1);
 
 /// Maximum interval between two log entries, in microseconds, so that idle time counts: see
 /// `Leaps`.
@@ -39,7 +44,21 @@ impl RetentionClock {
             start: (state.stamp != WallTime(0)).then_some((state.leaps.counted(state.stamp), now)),
             spare_at: now,
             drop_at: now,
+            search_at: now,
         }
+    }
+
+    fn has_old_job(&mut self, state: &State, expiry: Expiry, now: Instant) -> bool {
+        let oldest = state.jobs_ended.first();
+        if now < self.search_at || oldest.is_none_or(|ended| expiry.jobs_before < ended.at) {
+            return false;
+        }
+
+        let has_old = state.expired_jobs(expiry).next().is_some();
+        if !has_old {
+            self.search_at = now + SEARCH_PAUSE * state.jobs_ended.len() as u32;
+        }
+        has_old
     }
 
     /// The request to delete data that is older than `retention` allows, if there is any. If
@@ -77,7 +96,8 @@ impl RetentionClock {
         };
 
         let mut expiry = Expiry {
-            jobs_before: before(retention.jobs_s),
+            jobs_before: before(retention.jobs()),
+            awaits_downloads: retention.awaits_downloads(),
             files_before: before(retention.idle_files_s),
             ..Expiry::default()
         };
@@ -92,10 +112,7 @@ impl RetentionClock {
             self.spare_at = now + SPARE_INTERVAL;
         }
 
-        let has_old = state
-            .jobs_ended
-            .first()
-            .is_some_and(|ended| ended.at <= expiry.jobs_before)
+        let has_old = self.has_old_job(state, expiry, now)
             || state
                 .files
                 .idle

@@ -51,6 +51,11 @@ impl Builder {
         self
     }
 
+    pub fn keeping_jobs(mut self, time: Duration) -> Self {
+        self.config.retention.jobs_s = Some(time);
+        self
+    }
+
     pub fn snapshot_entries(mut self, entries: u64) -> Self {
         self.config.timings.snapshot_entries = entries;
         self

@@ -403,6 +403,17 @@ pub struct HostAccess {
     /// `setrlimit`, `u64::MAX` is unlimited. Defaults to the worker's soft limit.
     #[bilrost(9)]
     pub stack_limit: Option<u64>,
+    /// If set, the machine's other directories are read-only, except for temporary ones.
+    #[bilrost(10)]
+    pub writable: Option<WritableDirectories>,
+}
+
+/// The directories of a worker's machine in which programs may write. Chunks need a lease unless
+/// there are none.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct WritableDirectories {
+    #[bilrost(1)]
+    pub paths: Vec<UserPath>,
 }
 
 /// The resources and the time that each chunk gets.

@@ -121,6 +121,9 @@ pub struct SharedDirectories {
     /// If `cannot_mount`, the fix that one of them suggests.
     #[bilrost(8)]
     pub mount_fix: Option<String>,
+    /// The network mount points that any worker has.
+    #[bilrost(tag(9), encoding(plainbytes))]
+    pub network_mounts: Vec<Vec<u8>>,
 }
 
 impl Machine {

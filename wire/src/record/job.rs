@@ -43,7 +43,7 @@ pub struct JobRecord {
     /// True while a storage node is full.
     #[bilrost(40)]
     pub is_storage_full: bool,
-    /// When the job and its files will be deleted; `None` if the job has not ended.
+    /// When the job and its files will be deleted; `None` if the job has not ended, or stays.
     #[bilrost(41)]
     pub expires_at: Option<WallTime>,
     #[bilrost(12)]
@@ -128,6 +128,12 @@ pub struct JobRecord {
     /// `job::chunk_id`.
     #[bilrost(38)]
     pub has_chunk_ids: bool,
+    /// True if `zg job keep` exempts the job from expiry.
+    #[bilrost(42)]
+    pub is_kept: bool,
+    /// True if the job has ended with result files, which its owner has never downloaded completely.
+    #[bilrost(43)]
+    pub awaits_download: bool,
 }
 
 impl JobRecord {
@@ -174,6 +180,8 @@ impl JobRecord {
             ran_on_own_workers: false,
             has_chunk_ids: false,
             open_file_requests: 0,
+            is_kept: false,
+            awaits_download: false,
         }
     }
 }

@@ -36,9 +36,15 @@ pub enum JobStep {
     /// Ends `JobControl::is_local`.
     #[bilrost(tag(9), message)]
     AllowOtherMachines,
+    /// Exempts the job from expiry, or ends that.
+    #[bilrost(10)]
+    SetKept(bool),
+    /// Records that the job's owner has all its result files.
+    #[bilrost(tag(11), message)]
+    MarkDownloaded,
 }
 
-choice_record!(JobStep, 1 - 9);
+choice_record!(JobStep, 1 - 11);
 
 impl JobStep {
     pub fn apply(self, control: &mut JobControl) {
@@ -52,6 +58,7 @@ impl JobStep {
             Self::SetTimeLimit(limit_ms) => control.time_limit_ms = limit_ms,
             Self::SetMemory(memory) => control.memory = Some(memory),
             Self::SetUrgent(is_urgent) => control.is_urgent = is_urgent,
+            Self::SetKept(_) | Self::MarkDownloaded => {}
         }
     }
 }

@@ -57,6 +57,8 @@ pub(super) struct WorkerJob {
     pub(super) is_noop: bool,
     /// True if the job's chunks need a lease. See `lease.rs`.
     pub(super) is_leased: bool,
+    /// True if its chunks are leased as soon as they are queued. See `job::has_short_lease`.
+    pub(super) leases_ahead: bool,
     /// True if the job's runs are frozen while the lease is expired.
     pub(super) freezes: bool,
     /// True if a chunk that has run must not be returned for another attempt.
@@ -202,7 +204,8 @@ impl Worker {
             },
             is_noop: spec.command.is_noop,
             is_leased,
-            freezes: is_leased && job::shares_paths(spec),
+            leases_ahead: job::has_short_lease(spec) && spec.requirements.members.is_none(),
+            freezes: is_leased && (job::shares_paths(spec) || job::may_write_in_place(spec)),
             runs_once: spec.retry.crash_limit == 0,
             keep: spec.outputs.keep,
             client_stdin: spec.inputs.client_stdin,

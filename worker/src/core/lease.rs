@@ -53,6 +53,8 @@ enum ClaimState {
 pub(super) struct Lease {
     /// The claims, by job and chunk.
     claims: BTreeMap<(JobId, u32), Claim>,
+    /// The value of `Queue::changes` for which the claims are complete.
+    queue_changes: Option<u64>,
     /// `CLOCK_BOOTTIME` minus the core's clock.
     pub(super) clock_offset_us: i64,
     /// Numbers of the last request, and of the last one that was answered.
@@ -63,7 +65,8 @@ pub(super) struct Lease {
     pub(super) is_over: bool,
     /// True if the leader's last heartbeat asked for a lease request.
     pub(super) is_holder: bool,
-    /// True if a gang has changed since the last request, here or in the log.
+    /// True if a lease was given up or a gang has changed since the last request, here or in the
+    /// log.
     pub(super) has_news: bool,
     /// Set when a leased chunk has waited too long for a leader, and cleared when there is one.
     /// Other workers may still reach the leader, so this worker returns its leased chunks and
@@ -142,7 +145,7 @@ impl Worker {
     pub(super) fn request_lease_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let has_leader = self.masters.leader().is_some();
         self.lease.is_cut_off &= !has_leader;
-        if !self.jobs.has_leased() && self.lease.claims.is_empty() {
+        if !self.jobs.has_leased() && self.lease.claims.is_empty() && !self.lease.has_news {
             return;
         }
 
@@ -165,22 +168,36 @@ impl Worker {
 
     /// Drops the claims of chunks that have left the queue, and claims the chunks that only need a
     /// lease to start. Other chunks are not claimed, because the masters show a leased chunk as
-    /// running.
+    /// running, unless its job leases ahead. One request then covers a whole range, long before
+    /// most of its chunks start.
     fn update_claims(&mut self, now: Instant) {
         let queue = &self.queue;
-        self.lease.claims.retain(|(job, chunk), claim| {
-            let mut queued = queue.within(*job, ChunkRange::one(*chunk));
-            queued.any(|queued| queued.attempt == claim.attempt)
-        });
+        let has_changed = self.lease.queue_changes != Some(queue.changes());
+        if has_changed {
+            let has_news = &mut self.lease.has_news;
+            self.lease.claims.retain(|(job, chunk), claim| {
+                let mut queued = queue.within(*job, ChunkRange::one(*chunk));
+                let is_queued = queued.any(|queued| queued.attempt == claim.attempt);
+                // Another worker cannot start the chunk until it is released.
+                *has_news |= !is_queued && claim.state == ClaimState::Granted;
+                is_queued
+            });
+        }
         if !self.starts_chunks() {
             return;
         }
 
+        let mut has_claimed_all = true;
         let mut waiting = BTreeMap::<JobId, u32>::new();
         for queued in self.queue.entries() {
             let job = self.jobs.at(queued.job).expect("it has chunks");
             let lacks_ports = job.shape.has_members() && !self.members.has_ports(queued);
-            if !job.is_leased || !is_ready(job) || lacks_ports {
+            let is_due = if job.leases_ahead {
+                has_changed
+            } else {
+                is_ready(job)
+            };
+            if !job.is_leased || !is_due || lacks_ports {
                 continue;
             }
 
@@ -190,6 +207,7 @@ impl Worker {
             let remaining = LEASES_PER_REQUEST_MAX.saturating_sub(self.lease.claims.len());
             let count = queued.range.count.min(*left);
             *left -= count;
+            has_claimed_all &= count as usize <= remaining;
 
             let claim = Claim {
                 attempt: queued.attempt,
@@ -202,13 +220,16 @@ impl Worker {
                     .or_insert(claim);
             }
         }
+        self.lease.queue_changes = has_claimed_all.then(|| self.queue.changes());
     }
 
     /// Returns the number of chunks to claim for the job of this queue entry.
     fn claim_count(&self, queued: &Queued, now: Instant) -> u32 {
         let job = self.jobs.at(queued.job).expect("it has chunks");
         let waiting = job.holding - job.running;
-        if job.shape.has_members() {
+        if job.leases_ahead {
+            u32::MAX
+        } else if job.shape.has_members() {
             // A member preempts other runs only when its gang is complete.
             waiting
         } else if self.may_start(queued, now) {
@@ -237,7 +258,7 @@ impl Worker {
 
     /// Sends a request if the worker has leased chunks, or holds some according to the log.
     pub(super) fn request_lease(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let is_needed = self.lease.is_holder || self.jobs.has_leased();
+        let is_needed = self.lease.is_holder || self.lease.has_news || self.jobs.has_leased();
         let Some(leader) = self.masters.leader().filter(|_| is_needed) else {
             return;
         };
@@ -365,6 +386,10 @@ impl Worker {
         let ends_at = number.saturating_add(reply.lease_ms.saturating_mul(1_000));
         if self.lease.clock(now) < ends_at {
             self.extend_lease(ends_at, now, actions);
+        } else if reply.lease_ms > 0 {
+            // An earlier, longer lease does not cover the chunks that this reply has granted.
+            self.lease.ends_at = self.lease.ends_at.min(ends_at);
+            self.check_lease(now);
         }
     }
 

@@ -32,11 +32,17 @@ pub(super) struct Queued {
 pub(super) struct Queue {
     entries: VecDeque<Queued>,
     chunks: u64,
+    changes: u64,
 }
 
 impl Queue {
     pub(super) fn chunk_count(&self) -> u64 {
         self.chunks
+    }
+
+    /// A number that rises with every change other than `take`.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes
     }
 
     /// Returns the number of the job's queued chunks.
@@ -66,6 +72,7 @@ impl Queue {
             return;
         }
         self.chunks += u64::from(queued.range.count);
+        self.changes += 1;
         if let Some(last) = self.entries.back_mut()
             && (last.job, last.attempt, last.origin) == (queued.job, queued.attempt, queued.origin)
             && last.range.end() == u64::from(queued.range.first)
@@ -176,6 +183,7 @@ impl Queue {
             entries.extend(rest(after));
         }
         self.entries = entries;
+        self.changes += 1;
     }
 }
 

@@ -18,6 +18,8 @@ use crate::core::Disturbance;
 
 /// Maximum number of hidden paths that a note lists.
 const HIDDEN_MAX: usize = 8;
+/// Maximum number of missing paths that are looked up on the machine.
+const ABSENT_MAX: usize = 256;
 
 /// Sends a workspace's file requests to the masters.
 pub trait WorkspaceSource: Send + Sync {
@@ -91,6 +93,8 @@ pub struct MountedWorkspace {
     pub(super) waiting: Mutex<WaitingUses>,
     pub(super) has_new: Condvar,
     hidden: Mutex<BTreeSet<PathBuf>>,
+    /// The paths of `note_absent`, each with true until it is taken.
+    absent: Mutex<BTreeMap<PathBuf, bool>>,
     /// When the current run of each slot process was started.
     starts: Mutex<BTreeMap<u32, Instant>>,
     mounted_at: Instant,
@@ -117,6 +121,7 @@ impl MountedWorkspace {
             waiting: Mutex::default(),
             has_new: Condvar::new(),
             hidden: Mutex::default(),
+            absent: Mutex::default(),
             starts: Mutex::default(),
             mounted_at: Clock::new().now(),
         }
@@ -131,6 +136,36 @@ impl MountedWorkspace {
         let mut hidden = self.hidden.lock();
         if hidden.len() < HIDDEN_MAX {
             hidden.insert(path);
+        }
+    }
+
+    /// Returns the missing paths outside the home and the project that the job's programs have
+    /// looked for since the last call.
+    pub fn take_absent_paths(&self) -> Vec<PathBuf> {
+        let mut absent = self.absent.lock();
+        let new = absent.iter_mut().filter(|(_, is_new)| **is_new);
+        let new = new.map(|(path, is_new)| {
+            *is_new = false;
+            path.clone()
+        });
+        new.collect()
+    }
+
+    pub(super) fn note_absent(&self, path: PathBuf) {
+        let mut own = self.spec.home().into_iter().chain(self.spec.project_dir());
+        // The sandbox looks for the mount points of the directories that are used in place.
+        let is_mount_point = self
+            .spec
+            .in_place
+            .iter()
+            .any(|inner| inner.starts_with(&path));
+        if own.any(|own| path.starts_with(own)) || job::is_in_tmp(&path) || is_mount_point {
+            return;
+        }
+
+        let mut absent = self.absent.lock();
+        if absent.len() < ABSENT_MAX {
+            absent.entry(path).or_insert(true);
         }
     }
 

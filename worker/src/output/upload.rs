@@ -78,6 +78,8 @@ pub(crate) struct Uploaded {
     /// Set if the only parcel is the checkpoint of a running program.
     pub(crate) checkpoint: Option<Arc<LastSave>>,
     pub(crate) parcels: Vec<Parcel>,
+    /// Why the only parcel, which is a save, was not stored.
+    pub(crate) failure: Option<String>,
 }
 
 impl Uploaded {
@@ -308,7 +310,10 @@ impl Uploader {
         let run = outputs.run.id;
         let uploaded = self.upload_save(outputs).unwrap_or_else(|error| {
             tracing::warn!(run, %error, "cannot save the outputs of a running program");
-            Uploaded::nothing(run, false)
+            Uploaded {
+                failure: Some(error.to_string()),
+                ..Uploaded::nothing(run, false)
+            }
         });
         self.done.send(uploaded).map_err(|_| WorkerStopping)
     }

@@ -144,7 +144,8 @@ fn set_defaults(planner: &Planner<'_>, variables: &mut Environment) {
     // Otherwise Python buffers its output, and loses it if the chunk is canceled.
     variables.set(b"PYTHONUNBUFFERED", b"1");
 
-    if planner.is_confined() {
+    let workspace = planner.spec.project.workspace.as_ref();
+    if planner.is_confined() && workspace.is_none_or(|workspace| workspace.temporary.is_empty()) {
         variables.set(b"TMPDIR", b"/tmp");
     } else {
         variables.set_path("TMPDIR", &planner.zg.join("tmp"));

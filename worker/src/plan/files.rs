@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use sandbox::{
     BackendOrder, INPUT_DIRECTORY, Mount, OuterArea, Outputs, OverlayOrder, PROGRAM_DIRECTORY,
-    RunFiles, RunInputs, SLOT, Source, WORKSPACE, WorkingDirectory, WorkspaceAreas,
+    RunFiles, RunInputs, SLOT, Source, WORKSPACE, WorkingDirectory, WorkspaceAreas, Writable,
 };
 use wire::workspace::JobWorkspace;
 
@@ -50,7 +50,28 @@ pub(super) fn table(planner: &Planner<'_>) -> RunFiles {
         host_tmp: planner.spec.host.host_tmp,
         hosts: host_entries(planner),
         home: planner.workspace_home(),
+        writable: writable(planner),
     }
+}
+
+/// A container has none of the machine's directories, and the job of another account only some of
+/// the system's, which are read-only.
+fn writable(planner: &Planner<'_>) -> Option<Writable> {
+    let of_job = job::writable_directories(planner.spec)?;
+    if planner.staged.image.is_some() || planner.chunk.job.is_foreign {
+        return None;
+    }
+
+    let mut directories = Vec::from_iter(of_job.iter().map(|path| path.to_path_buf()));
+    // Without a workspace, programs keep their caches in the home on the worker.
+    let home = planner
+        .listed_home()
+        .filter(|_| planner.workspace_home().is_none());
+    directories.extend(home.map(|home| home.join(CACHE)));
+    if !planner.is_confined() {
+        directories.extend([planner.slot.path.to_owned(), planner.zg.clone()]);
+    }
+    Some(Writable { directories })
 }
 
 fn backend(planner: &Planner<'_>) -> BackendOrder {
@@ -81,12 +102,7 @@ fn mounts(planner: &Planner<'_>) -> Vec<Mount> {
         mounts.push(Mount::new(INPUT_DIRECTORY, source, &plan.project_place).read_only());
     }
     if let Some(directory) = planner.program_directory() {
-        let mount = Mount::new(PROGRAM_DIRECTORY, Source::Worker, directory);
-        mounts.push(if plan.has_sandbox() {
-            mount
-        } else {
-            mount.read_only()
-        });
+        mounts.push(Mount::new(PROGRAM_DIRECTORY, Source::Worker, directory).read_only());
     }
     if !plan.has_sandbox() {
         return mounts;

@@ -76,6 +76,14 @@ impl<'a> Planner<'a> {
         Some(self.adjust_path(home))
     }
 
+    /// The home of the run's user in the machine's user database.
+    pub(super) fn listed_home(&self) -> Option<&'a Path> {
+        match &self.chunk.user {
+            Some(user) => user.listed_home(),
+            None => self.host.listed_home.as_deref(),
+        }
+    }
+
     /// The directory of the machine with the run's inputs, which has the layout of `/zg`.
     pub(super) fn inputs(&self) -> Option<PathBuf> {
         let inputs = || self.chunk.own_files(&self.host.directory).join("zg");

@@ -33,9 +33,9 @@ pub(crate) struct SlotNeeds {
     /// The user id of the run's account. Another account gets a new process and new directories,
     /// because a program can leave things in both, and can keep a directory open from another slot.
     pub(crate) account: Option<u32>,
-    /// Identifies the absolute paths at which the run mounts directories, if there are any. The
-    /// sandbox creates mount points for these paths and never removes them, so a run with other
-    /// paths gets a new process.
+    /// Identifies the absolute paths at which the run mounts directories or may write, if there are
+    /// any. The sandbox is changed for these paths once, so a run with other paths gets a new
+    /// process.
     pub(crate) places: Option<Hash>,
     /// The run's job, if the run has no sandbox. See `Slot::rename_for`.
     pub(crate) exposed_job: Option<JobId>,
@@ -86,9 +86,18 @@ fn places(chunk: &Chunk, machine: Option<&MachineLayout>) -> Option<Hash> {
     if let Some(workspace) = &project.workspace {
         paths.extend(workspace.roots.iter().map(|root| &*root.path));
         paths.extend(in_place_directories(workspace));
+        paths.extend(workspace.temporary.iter().map(|path| &**path));
     }
 
     let mut parts = Vec::from_iter(paths.iter().map(|path| path.as_os_str().as_bytes()));
+    if let Some(writable) = job::writable_directories(&chunk.job.spec) {
+        parts.push(if project.workspace.is_some() {
+            b"writable"
+        } else {
+            b"writable, with a cache"
+        });
+        parts.extend(writable.iter().map(|path| path.as_bytes()));
+    }
     // A sandbox has the top-level directories that the machine had when it was made.
     parts.extend(machine.map(|layout| &layout.root_stamp.0[..]));
     let flags = [chunk.job.spec.host.host_tmp, chunk.plan.moves_files].map(u8::from);

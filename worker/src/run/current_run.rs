@@ -11,6 +11,7 @@ use super::last_save::LastSave;
 use crate::core::Take;
 use crate::host::container_runtime::ContainerRuntime;
 use crate::host::directory::Directory;
+use crate::host::lookup::first_directory;
 use crate::plan::staged::StagedInputs;
 use crate::plan::staged::UnpackedImage;
 use crate::stage::chunk_run::ChunkRun;
@@ -100,6 +101,25 @@ impl CurrentRun {
             last_save: Arc::default(),
             is_recorded: false,
         }
+    }
+
+    /// Adds a note if the job has looked for a path that its workspace lacks, and that this machine
+    /// has. The program may succeed without it.
+    pub(crate) fn note_covered_path(&mut self, worker: &str) {
+        let workspace = self.run.staged.mounted_workspace();
+        let absent = workspace.map_or_default(|workspace| workspace.take_absent_paths());
+        if absent.is_empty() || self.note.is_some() {
+            return;
+        }
+
+        let user = self.run.user.as_ref().map(|user| user.ids.clone());
+        self.note = first_directory(absent, user).map(|path| {
+            let path = path.display();
+            format!(
+                "the job has looked for {path}, which your computer lacks and {worker} has. To \
+                 read it there, add --input worker:{worker}{path}"
+            )
+        });
     }
 
     /// Adds a note that lists the hidden files that the job has looked for, because they may

@@ -276,6 +276,17 @@ impl SlotPool {
         }
     }
 
+    /// Tells the user of the run that a save belongs to why it was not stored.
+    pub(crate) fn on_save_failed(&mut self, save: u64, why: &str) {
+        for slot in self.slots.values_mut() {
+            if let (Some(current), Some(link)) = (&slot.current, &mut slot.link)
+                && current.saving.is_some_and(|(number, _)| number == save)
+            {
+                link.note_failed_save(current.run.id, why);
+            }
+        }
+    }
+
     /// Writes a `RunRecord` for each run that has started since the last call and is still running.
     pub(crate) fn record_runs(&mut self, now: WallTime) {
         self.slots.values_mut().for_each(|slot| slot.record(now));

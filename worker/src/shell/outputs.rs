@@ -223,8 +223,12 @@ impl Shell {
             references,
             checkpoint,
             parcels,
+            failure,
         }) = self.outputs.uploaded.try_recv()
         {
+            if let Some(why) = failure {
+                self.runs.slots.on_save_failed(parcels[0].run, &why);
+            }
             for parcel in parcels.iter().filter(|parcel| parcel.bundle.is_some()) {
                 self.runs.slots.on_saved(parcel.run, checkpoint.as_ref());
             }

@@ -13,6 +13,7 @@ use crate::ShellError;
 use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
 use crate::mount::fetcher::InputError;
 use crate::output::pack::Pack;
+use crate::output::refused_write;
 use crate::plan::slot::SlotNeeds;
 use crate::run::container;
 use crate::run::current_run::CurrentRun;
@@ -568,8 +569,10 @@ impl Shell {
             .iter()
             .any(|signal| end == RunEnd::Signal(*signal as u8));
         if end != RunEnd::Code(0) && !is_stopped {
+            self.note_refused_write(index);
             self.runs.slots.current(index).note_hidden_paths();
         }
+        self.runs.note_covered_path(index);
 
         if end != RunEnd::Code(0) {
             // The run may have failed because it filled the disk.
@@ -579,6 +582,19 @@ impl Shell {
             }
         }
         self.exited(run, end, usage)
+    }
+
+    fn note_refused_write(&mut self, index: SlotIndex) {
+        let slot = self.runs.slots.at(index);
+        let current = slot.current.as_mut().expect("the slot has a run");
+        let spec = &current.run.job.spec;
+        let is_protected = job::writable_directories(spec).is_some() && spec.inputs.image.is_none();
+        if is_protected && current.note.is_none() {
+            let workspace = spec.project.workspace.as_ref();
+            let in_place = workspace.map_or_default(|workspace| &workspace.in_place[..]);
+            current.note =
+                refused_write::hint(&slot.path, current.run.plan.has_sandbox(), in_place);
+        }
     }
 
     /// Handles a program that the slot process could not start.

@@ -190,3 +190,16 @@ pub fn cost_text(nanos: u64) -> String {
     let fraction = format!("{:09}", nanos % 1_000_000_000);
     format!("{}.{} ZIG", nanos / 1_000_000_000, &fraction[..decimals])
 }
+
+/// Names the jobs that use the most disk space. Also returns the number of the largest.
+pub fn largest_jobs(mut jobs: Vec<JobRecord>) -> Option<(String, u64)> {
+    const NAMED_MAX: usize = 3;
+
+    jobs.retain(|job| job.stored > Some(0));
+    jobs.sort_by_key(|job| std::cmp::Reverse(job.stored));
+    let names = jobs.iter().take(NAMED_MAX).map(|job| {
+        let size = crate::quantity::size_text(job.stored.unwrap_or(0));
+        format!("job {} of {} ({size})", job.number, job.owner)
+    });
+    Some((Vec::from_iter(names).join(", "), jobs.first()?.number))
+}

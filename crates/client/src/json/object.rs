@@ -47,9 +47,12 @@ pub struct JobJson {
     /// Size of the job's inputs and outputs that are still stored. Other jobs may share them.
     /// Null until the job has ended or storage is full
     pub stored_bytes: Option<u64>,
-    /// When the job and its files will be deleted. Null until the job has ended
+    /// When the job and its files will be deleted. Null until the job has ended, and while it
+    /// is kept or waits for its result files to be downloaded
     #[schemars(extend("format" = "date-time"))]
     pub expires_at: Option<String>,
+    /// True if `zg job keep` exempts the job from expiry
+    pub is_kept: bool,
     /// Number of chunks that reused the result of an earlier job; null if the job is not cached
     pub reused: Option<u64>,
     /// The account that submitted the job. Null for the account `operator`

@@ -5,7 +5,9 @@ use std::collections::btree_map::Entry;
 use content::tree::Tree;
 use job::is_url;
 use ledger::Name;
+use wire::file_systems::Machine;
 use wire::job::JobSpec;
+use wire::query::FindShared;
 use wire::query::{ListCachedJobs, Paging};
 use wire::{FileAddress, JobId};
 
@@ -17,6 +19,18 @@ use crate::{ClientError, Connection, InputSource, JobDraft, directory_name};
 
 /// The path at which the jobs of a protocol find its `datadir`.
 pub const DATADIR_PATH: &str = "datadir";
+
+impl JobRequest {
+    /// True for a job that may run on the workers of strangers.
+    pub fn is_paid(&self) -> bool {
+        self.protocol.is_some() || self.researcher.is_some() || self.redundancy.is_some()
+    }
+
+    /// True unless programs work in the directories of their worker.
+    pub fn has_read_only_machine(&self) -> bool {
+        self.cwd.is_none() && !(self.no_sandbox || self.slurm || self.noop)
+    }
+}
 
 impl Connection {
     /// Like `draft`, for a request that a user may have typed, and that `zg` has not checked.
@@ -31,7 +45,26 @@ impl Connection {
             request.check_name()?;
             request.settle_placeholders(&table)?;
         }
+        if request.has_read_only_machine() && request.writable.is_none() {
+            request.writable = Some(self.network_mounts(&request)?);
+        }
         self.draft(&request, referents)
+    }
+
+    /// The directories in which a job may write if no computer has submitted it.
+    fn network_mounts(&mut self, request: &JobRequest) -> Result<Vec<Text>, ClientError> {
+        if request.is_paid() || request.image.is_some() {
+            return Ok(Vec::new());
+        }
+
+        let found = self.ask(&FindShared {
+            computer: Machine::default(),
+            directories: Vec::new(),
+        })?;
+        let points = found.network_mounts.into_iter().map(Text);
+        Ok(points
+            .filter(|point| job::can_be_covered(point.as_path()))
+            .collect())
     }
 
     /// Builds and checks the job of a request. It is added to `referents`, so that later jobs of a

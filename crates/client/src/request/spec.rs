@@ -6,7 +6,7 @@
 use job::{TemplateNames, is_url};
 use wire::job::{
     ChunkLimits, HostAccess, Invocation, JobCache, JobInputs, JobOutputs, JobPayment, JobSpec,
-    JobTable, Project, Requirements, RetryPolicy, StartRules, Variables,
+    JobTable, Project, Requirements, RetryPolicy, StartRules, Variables, WritableDirectories,
 };
 use wire::path::UserPath;
 use wire::stream::ClientStdin;
@@ -101,6 +101,7 @@ impl JobRequest {
             host_stdin,
             umask,
             tag,
+            writable,
             host_tmp,
             no_sandbox,
             project: charge,
@@ -187,6 +188,9 @@ impl JobRequest {
                 stack_limit,
                 no_sandbox,
                 host_tmp,
+                writable: writable.map(|paths| WritableDirectories {
+                    paths: paths.into_iter().map(|path| path.0.into()).collect(),
+                }),
             },
             limits: ChunkLimits {
                 cpus_milli: cpus.map_or(standard.limits.cpus_milli, |cpus| cpus.0),
@@ -344,6 +348,7 @@ impl JobRequest {
             truncates,
             umask,
             stack_limit,
+            writable,
         } = host;
 
         let ChunkLimits {
@@ -476,6 +481,7 @@ impl JobRequest {
                 .into_iter()
                 .map(|(key, value)| Tag { key, value })
                 .collect(),
+            writable: writable.map(|writable| writable.paths.into_iter().map(Text::from).collect()),
             host_tmp,
             no_sandbox,
             project: charge.map(AccountName),

@@ -30,6 +30,9 @@ pub(super) struct WorkspaceRequest {
     environments: Vec<Text>,
     /// Inputs that are read-only snapshots in a live workspace
     inputs: Vec<Text>,
+    /// Temporary directories, such as /tmp, whose files are results
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    temporary: Vec<Text>,
     /// Host name of the computer that serves file requests
     computer_name: String,
     /// Identifies the process that serves file requests on that computer
@@ -108,6 +111,7 @@ impl From<WorkspaceRequest> for JobWorkspace {
             hidden: paths(request.hidden),
             environments: paths(request.environments),
             inputs: paths(request.inputs),
+            temporary: paths(request.temporary),
             origin: WorkspaceOrigin {
                 computer: request.computer,
                 name: request.computer_name,
@@ -133,6 +137,7 @@ impl From<JobWorkspace> for WorkspaceRequest {
             hidden: texts(workspace.hidden),
             environments: texts(workspace.environments),
             inputs: texts(workspace.inputs),
+            temporary: texts(workspace.temporary),
             computer_name: workspace.origin.name,
             computer: workspace.origin.computer,
             grants: workspace.origin.grants,

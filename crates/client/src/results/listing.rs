@@ -56,8 +56,8 @@ impl ResultEntry {
 #[derive(Debug, Clone, Copy)]
 pub enum PartialOutputChoice {
     Nothing,
-    /// If a single chunk is selected, list the files of the given attempt. `None` means the chunk's
-    /// last attempt.
+    /// If a single chunk or a state is selected, list the files of the given attempt. `None` means
+    /// the chunk's last attempt.
     Attempt(Option<u32>),
 }
 
@@ -109,6 +109,14 @@ impl<'a> ResultPages<'a> {
         self.is_single
     }
 
+    /// If the selection is that of an array's chunks in a state other than finished, returns that
+    /// state. Their files are in a directory of its name, so that nobody takes them for results.
+    pub fn partial_directory(&self) -> Option<ChunkState> {
+        let is_wanted = matches!(self.partial_outputs, PartialOutputChoice::Attempt(_));
+        let state = self.selector.chunks.state;
+        state.filter(|state| *state != ChunkState::Finished && is_wanted && !self.is_single)
+    }
+
     /// Returns the next page of results in chunk order, or `None` after the last page.
     pub fn next(
         &mut self,
@@ -131,6 +139,8 @@ impl<'a> ResultPages<'a> {
             .filter(|_| !is_single);
         self.next = last.map_or(total as u32, |last| last + 1);
 
+        let is_wanted = matches!(self.partial_outputs, PartialOutputChoice::Attempt(_));
+        let has_partial_outputs = is_wanted && is_single || self.partial_directory().is_some();
         let mut runs: Vec<ChunkRecord> = Vec::new();
         for chunk in chunks {
             if !self
@@ -143,12 +153,15 @@ impl<'a> ResultPages<'a> {
 
             let is_finished = chunk.state == ChunkState::Finished;
             self.unfinished += u64::from(!is_finished);
-            runs.extend(match self.partial_outputs {
-                PartialOutputChoice::Attempt(attempt) if is_single => {
-                    connection.attempt_of(self.job.job, &chunk, attempt)?
-                }
-                _ => is_finished.then_some(chunk),
-            });
+            if is_finished || has_partial_outputs {
+                runs.push(chunk);
+            }
+        }
+        if let PartialOutputChoice::Attempt(attempt) = self.partial_outputs
+            && has_partial_outputs
+        {
+            let attempts = connection.attempts_of(self.job.job, &runs, attempt)?;
+            runs = attempts.into_iter().flatten().collect();
         }
 
         let mut found = Vec::new();
@@ -183,9 +196,12 @@ impl<'a> ResultPages<'a> {
         let number = self.job.array.directory(chunk).unwrap_or_default();
         let is_alone = self.selector.is_single() && !self.names.has_template();
         let has_directory = !is_alone && !directory.is_empty();
+        let state = self
+            .partial_directory()
+            .map_or_default(|state| format!("{state}/"));
         let full = |name: &[u8]| {
             if has_directory {
-                [directory, b"/", name].concat()
+                [state.as_bytes(), directory, b"/", name].concat()
             } else {
                 name.to_vec()
             }

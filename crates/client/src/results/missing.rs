@@ -1,5 +1,6 @@
 //! Reports the selected results that are missing or damaged.
 
+use wire::ChunkState;
 use wire::record::JobRecord;
 use wire::{ErrorCode, JobState};
 
@@ -43,9 +44,16 @@ pub fn report(
         true if pages.is_single() => {
             format!("zg: this chunk has not finished, and has no files. See: zg explain {number}")
         }
-        true => format!("zg: job {number} has no files. {}", see_results(job, pages)),
+        true if let Some(state) = pages.partial_directory() => {
+            format!("zg: the {state} chunks of job {number} have no files")
+        }
+        true => format!(
+            "zg: the finished chunks of job {number} have no files, and {} others have not finished. {}",
+            pages.unfinished,
+            for_unfinished(job)
+        ),
         false => format!(
-            "zg: job {number} has no files. Files in /tmp and in the worker's directories are not kept"
+            "zg: job {number} has no files"
         ),
     });
     Ok(u8::from(pages.unfinished > 0 && pages.is_single()))
@@ -53,11 +61,8 @@ pub fn report(
 
 /// A hint with the command that lists the available files.
 fn see_results(job: &JobRecord, pages: &ResultPages<'_>) -> String {
-    if pages.unfinished > 0 && !pages.is_single() {
-        format!(
-            "To list the files of an unfinished chunk: zg job ls {}.CHUNK",
-            job.number
-        )
+    if pages.unfinished > 0 && !pages.is_single() && pages.partial_directory().is_none() {
+        for_unfinished(job)
     } else {
         format!("See: zg job ls {}", job.number)
     }
@@ -69,13 +74,24 @@ pub fn note_unfinished(notes: &dyn Notes, job: &JobRecord, pages: &ResultPages<'
     }
     notes.note(&if pages.is_single() {
         "zg: the chunk has not finished. These files are from an incomplete attempt".into()
+    } else if let Some(state) = pages.partial_directory() {
+        format!("zg: the files in {state}/ are from incomplete attempts")
     } else {
         let chunks = not_finished(job, pages.unfinished);
-        format!(
-            "zg: skipped {chunks}. To list the files of such a chunk: zg job ls {}.CHUNK",
-            job.number
-        )
+        format!("zg: skipped {chunks}. {}", for_unfinished(job))
     });
+}
+
+fn for_unfinished(job: &JobRecord) -> String {
+    let state = match job.counts {
+        counts if counts.failed > 0 => ChunkState::Failed,
+        counts if counts.canceled > 0 => ChunkState::Canceled,
+        _ => ChunkState::Running,
+    };
+    format!(
+        "To get the files of such chunks: zg get {}.{state}",
+        job.number
+    )
 }
 
 pub fn report_failures(notes: &dyn Notes, failures: &[String]) {

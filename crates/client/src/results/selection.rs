@@ -2,12 +2,14 @@
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use wire::change::JobStep;
 use wire::record::JobRecord;
+use wire::{ChunkRange, ChunkState};
 
 use super::listing::{PartialOutputChoice, ResultPages, result_pages};
 use super::selector::ResultSelector;
 use crate::report::{Failure, Notes};
-use crate::{ChunkSelector, ClientError, Connection};
+use crate::{ClientError, Connection};
 
 // The arguments of the commands that read results. Clap would show a doc comment as their
 // description.
@@ -37,8 +39,8 @@ impl Selection {
         }
     }
 
-    /// The selected results of a job, in the directories that its rows name. If a single running
-    /// chunk is selected without an attempt, its files are saved first.
+    /// The selected results of a job, in the directories that its rows name. The files of the running
+    /// chunks that are selected without an attempt are saved first.
     pub fn pages<'a>(
         &'a self,
         connection: &mut Connection,
@@ -54,15 +56,36 @@ impl Selection {
 
         if pages.is_single() && job.counts.running > 0 && self.attempt.is_none() {
             connection.save_if_running(notes, job, pages.next)?;
+        } else if pages.partial_directory() == Some(ChunkState::Running) {
+            let states = connection.chunk_states(job.job)?;
+            for running in states
+                .iter()
+                .filter(|record| record.state == ChunkState::Running)
+            {
+                for chunk in running.chunks.ranges().flat_map(ChunkRange::chunks) {
+                    connection.save_if_running(notes, job, chunk)?;
+                }
+            }
         }
         Ok(pages)
     }
 
     pub fn is_whole(&self) -> bool {
-        let ChunkSelector { chunks, state, .. } = &self.results.chunks;
-        chunks.is_none()
-            && state.is_none()
-            && self.attempt.is_none()
-            && self.results.pattern.is_none()
+        self.results.is_whole() && self.attempt.is_none()
+    }
+}
+
+impl Connection {
+    /// Records that the user has all files of these jobs, so that her own ones may expire.
+    pub fn mark_downloaded<'a>(
+        &mut self,
+        jobs: impl Iterator<Item = &'a JobRecord>,
+    ) -> Result<(), ClientError> {
+        for job in jobs.filter(|job| job.awaits_download) {
+            if job.owner == self.own_account()? {
+                self.change_job(job.job, JobStep::MarkDownloaded)?;
+            }
+        }
+        Ok(())
     }
 }

@@ -59,6 +59,12 @@ impl ResultSelector {
             .map(|numbers| numbers.number(0))
     }
 
+    /// True if all results of a job are selected.
+    pub fn is_whole(&self) -> bool {
+        let ChunkSelector { chunks, state, .. } = &self.chunks;
+        chunks.is_none() && state.is_none() && self.pattern.is_none()
+    }
+
     pub fn is_single(&self) -> bool {
         self.single().is_some()
     }

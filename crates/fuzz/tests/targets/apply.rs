@@ -31,6 +31,7 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
                 files_before: before,
                 drops_written: true,
                 free_bytes: 1_000,
+                awaits_downloads: age > 0,
             }
             .frame(),
         );

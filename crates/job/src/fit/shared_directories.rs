@@ -12,7 +12,7 @@ use wire::path::is_within;
 
 /// Maximum number of paths that one query compares. With more, nothing counts as shared.
 const COMPARED_MAX: usize = 4_096;
-/// Maximum number of paths in `SharedDirectories::of_workers`.
+/// Maximum number of paths in `SharedDirectories::of_workers`, and in `network_mounts`.
 const OF_WORKERS_MAX: usize = 64;
 
 /// Compares the `directories` of a computer, and all mount points in them, with the workers.
@@ -57,6 +57,12 @@ pub fn find_shared(
 
     let on_network = worker_mounts.filter(|mount| mount.source.is_some());
     let mut points: BTreeSet<&Vec<u8>> = on_network.map(|mount| &mount.point).collect();
+    found.network_mounts = points
+        .iter()
+        .take(OF_WORKERS_MAX)
+        .copied()
+        .cloned()
+        .collect();
     points.retain(|point| {
         let has_point = |worker: &&Machine| worker.mounts.iter().any(|it| it.point == **point);
         !found.is_shared(point) && workers.iter().all(has_point)

@@ -3,6 +3,7 @@
 use wire::file_systems::MachineError;
 use wire::gang::MEMBERS_MAX;
 use wire::job::EARLIER_JOBS_MAX;
+use wire::limit::WRITABLE_MAX;
 use wire::path::PathError;
 use wire::resources::{WordError, thousandths_text};
 use wire::secret::NAMED_MAX;
@@ -133,6 +134,10 @@ pub enum SpecError {
     Tag { key: String },
     #[error("{umask:o} is not a umask from 0 to 777")]
     Umask { umask: u32 },
+    #[error("a job can have at most {WRITABLE_MAX} writable directories")]
+    TooManyWritable,
+    #[error("'{path}' cannot be made writable: name an absolute path outside the system")]
+    Writable { path: String },
     #[error("{number} is not a signal from 1 to 31")]
     Signal { number: u8 },
     #[error("a program in a container image cannot get a signal before its time limit")]

@@ -61,7 +61,8 @@ fn check_workspace(workspace: &JobWorkspace) -> Result<(), ProjectError> {
     let count = workspace.roots.len()
         + workspace.shared.len()
         + workspace.in_place.len()
-        + workspace.inputs.len();
+        + workspace.inputs.len()
+        + workspace.temporary.len();
     if count > MOUNTS_MAX {
         return Err(ProjectError::TooManyRoots(count));
     }

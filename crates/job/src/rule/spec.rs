@@ -5,6 +5,7 @@ use wire::job::{
     EARLIER_JOBS_MAX, FactorRows, Input, InputRole, JobBody, JobSpec, Requirements, ResultInput,
     ResultTable, TableFactor,
 };
+use wire::limit::WRITABLE_MAX;
 use wire::path::{RelativePath, UserPath, check_path, is_plain_absolute};
 use wire::resources::{WHOLE, check_word};
 use wire::stream::ClientStdin;
@@ -154,6 +155,18 @@ fn check_host(spec: &JobSpec) -> Result<(), SpecError> {
         .filter(|umask| *umask > 0o777)
     {
         return Err(SpecError::Umask { umask });
+    }
+
+    let writable = host
+        .writable
+        .as_ref()
+        .map_or(&[][..], |writable| &writable.paths);
+    if writable.len() > WRITABLE_MAX {
+        return Err(SpecError::TooManyWritable);
+    }
+    if let Some(path) = writable.iter().find(|path| !crate::can_be_covered(path)) {
+        let path = path.to_string();
+        return Err(SpecError::Writable { path });
     }
 
     let has_stdin = host.stdin.is_some();

@@ -1,10 +1,9 @@
 //! Decides what is wrong with a cluster, and what to do next.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::explain::waiting::nodes::balancer_mismatch;
-use client::quantity::{age_text, size_text};
+use client::quantity::age_text;
 use node::reachability::Dialed;
 use wire::health::{Upkeep, VERSION};
 use wire::record::{DiskState, JobRecord, NodeRecord, StatusRecord};
@@ -319,25 +318,11 @@ fn damaged_files(probe: &ClusterProbe) -> Vec<Finding> {
 }
 
 /// Names the jobs that use the most disk space on a full storage node.
-pub fn largest_jobs(mut jobs: Vec<JobRecord>) -> Option<Finding> {
-    const NAMED_MAX: usize = 3;
-
-    jobs.retain(|job| job.stored > Some(0));
-    jobs.sort_by_key(|job| Reverse(job.stored));
-    let names = jobs.iter().take(NAMED_MAX).map(|job| {
-        let size = size_text(job.stored.unwrap_or(0));
-        format!("job {} of {} ({size})", job.number, job.owner)
-    });
-
+pub fn largest_jobs(jobs: Vec<JobRecord>) -> Option<Finding> {
+    let (names, largest) = client::admin::usage::largest_jobs(jobs)?;
     Some(Finding::problem(
-        format!(
-            "storage is full; the largest jobs are: {}",
-            Vec::from_iter(names).join(", ")
-        ),
-        format!(
-            "to delete one with its results: zg job remove {}",
-            jobs.first()?.number
-        ),
+        format!("storage is full; the largest jobs are: {names}"),
+        format!("to delete one with its results: zg job remove {largest}"),
     ))
 }
 

@@ -37,7 +37,22 @@ pub fn top_directories(table: &MountTable) -> Vec<TopDirectory> {
     top_directories_in(Path::new("/"), table)
 }
 
+/// The real paths of the empty top-level directories in which this user may write.
+pub fn empty_top_directories(table: &MountTable) -> Vec<PathBuf> {
+    let paths = top_paths(Path::new("/"), table).into_iter();
+    let real = paths.filter_map(|path| table.real_path(&path));
+    let empty = real.filter(|real| can_be_covered(real) && table.is_vacant(real));
+    empty
+        .filter(|real| access(real, Access::WRITE_OK).is_ok())
+        .collect()
+}
+
 fn top_directories_in(root: &Path, table: &MountTable) -> Vec<TopDirectory> {
+    let paths = top_paths(root, table).into_iter();
+    paths.filter_map(|path| examine(path, table)).collect()
+}
+
+fn top_paths(root: &Path, table: &MountTable) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for path in children(root) {
         let is_collection = COLLECTIONS.iter().any(|name| path.ends_with(name));
@@ -61,8 +76,7 @@ fn top_directories_in(root: &Path, table: &MountTable) -> Vec<TopDirectory> {
         !OF_SYSTEM.iter().any(|it| matches_name(it, &name))
     });
     paths.sort();
-    let examined = paths.into_iter().map(|path| examine(path, table));
-    examined.flatten().collect()
+    paths
 }
 
 /// Lists a directory without its dot names.

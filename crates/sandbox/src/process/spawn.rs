@@ -98,12 +98,7 @@ pub(crate) fn launch(
         return Err(invalid(Errno::LOOP));
     }
 
-    let seccomp_landlock = sandbox
-        .seccomp_landlock
-        .as_ref()
-        .map(|seccomp_landlock| seccomp_landlock.around(files));
-    let seccomp_landlock = seccomp_landlock
-        .transpose()
+    let seccomp_landlock = restrictions(start, files, sandbox)
         .map_err(|error| StartError::new(0, format!("cannot confine the program: {error}")))?;
 
     // They must not have the numbers that they are about to get.
@@ -147,6 +142,27 @@ pub(crate) fn launch(
         outcome => outcome,
     };
     started.map_err(|errno| explain(start, errno))
+}
+
+fn restrictions<'a>(
+    start: &StartProgram,
+    streams: &[OwnedFd],
+    sandbox: &'a Sandbox,
+) -> io::Result<Option<ProgramRestrictions<'a>>> {
+    if let Some(seccomp_landlock) = &sandbox.seccomp_landlock {
+        return seccomp_landlock.around(streams).map(Some);
+    }
+    let Some(writable) = start
+        .files
+        .writable
+        .as_ref()
+        .filter(|_| !sandbox.confines())
+    else {
+        return Ok(None);
+    };
+
+    let directories = Vec::from_iter(writable.directories.iter().map(|path| &**path));
+    ProgramRestrictions::of_writes(&directories, streams)
 }
 
 /// Starts `arguments[0]` with no environment and no standard streams except standard error.

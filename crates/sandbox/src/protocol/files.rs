@@ -27,6 +27,16 @@ pub struct RunFiles {
     /// The home directory in the `/etc/passwd` entry of a user who exists only in the cluster.
     #[bilrost(tag(7), encoding(OsText))]
     pub home: Option<PathBuf>,
+    /// If set, the machine is read-only. A sandbox stays as its first such run has made it.
+    #[bilrost(8)]
+    pub writable: Option<Writable>,
+}
+
+/// The directories of the machine in which a program may write, besides temporary ones and devices.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct Writable {
+    #[bilrost(tag(1), encoding(unpacked<OsText>))]
+    pub directories: Vec<PathBuf>,
 }
 
 impl RunFiles {

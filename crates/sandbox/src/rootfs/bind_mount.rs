@@ -15,7 +15,7 @@ use rustix::mount::{UnmountFlags, unmount};
 
 use super::Sandbox;
 use super::host_path::is_temporary;
-use super::input::{InputDirectory, set_read_only};
+use super::input::{Depth, InputDirectory, set_read_only};
 use super::mount_point::{self, PointKind};
 use crate::linux::path::{descriptor_path, is_directory, open_path};
 use crate::protocol::credentials::Credentials;
@@ -250,7 +250,7 @@ impl Sandbox {
             return Ok(mount);
         };
 
-        if is_refused && !set_read_only(&mount)? {
+        if is_refused && !set_read_only(&mount, Depth::All)? {
             // Without the mount, the run reads the input through its overlay.
             unmount(descriptor_path(&mount), UnmountFlags::DETACH)?;
             return Ok(mount);

@@ -11,7 +11,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use job::is_in_tmp;
+use job::{can_be_covered, is_in_tmp};
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, fstat, openat2};
 use rustix::io::Errno;
 
@@ -41,7 +41,8 @@ impl Sandbox {
         };
 
         let real = self.resolve(host, path)?;
-        let is_replaced = is_temporary(&real) || self.has_mounts_beside(&real);
+        let is_read_only = self.is_protected && can_be_covered(&real);
+        let is_replaced = is_temporary(&real) || is_read_only || self.has_mounts_beside(&real);
         open_resolved(is_replaced.then_some(host), &real, flags, mode)
     }
 

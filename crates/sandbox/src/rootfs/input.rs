@@ -29,7 +29,7 @@ impl InputDirectory {
         let mount = open_tree(&self.0, "", flags)?;
 
         // Before Linux 5.12, inputs on disk are protected only by their file modes.
-        set_read_only(&mount)?;
+        set_read_only(&mount, Depth::All)?;
         Ok(Self(mount))
     }
 
@@ -46,8 +46,19 @@ impl InputDirectory {
     }
 }
 
-/// Makes a mount and the mounts below it read-only. Returns false before Linux 5.12, which cannot.
-pub(crate) fn set_read_only(mount: &OwnedFd) -> Result<bool, Errno> {
+/// Whether a change of a mount applies to the mounts below it.
+#[derive(Clone, Copy)]
+pub(crate) enum Depth {
+    One,
+    All,
+}
+
+/// Makes a mount read-only. Returns false before Linux 5.12, which cannot.
+pub(crate) fn set_read_only(mount: &OwnedFd, depth: Depth) -> Result<bool, Errno> {
+    let below = match depth {
+        Depth::One => 0,
+        Depth::All => libc::AT_RECURSIVE,
+    };
     let attributes = libc::mount_attr {
         attr_set: libc::MOUNT_ATTR_RDONLY,
         attr_clr: 0,
@@ -60,7 +71,7 @@ pub(crate) fn set_read_only(mount: &OwnedFd) -> Result<bool, Errno> {
             libc::SYS_mount_setattr,
             mount.as_raw_fd(),
             c"".as_ptr(),
-            libc::AT_EMPTY_PATH | libc::AT_RECURSIVE,
+            libc::AT_EMPTY_PATH | below,
             &raw const attributes,
             size_of_val(&attributes),
         )

@@ -16,7 +16,7 @@ use rustix::mount::{
 };
 use rustix::process::{getegid, geteuid};
 
-use super::input::set_read_only;
+use super::input::{Depth, set_read_only};
 use super::mount_point::{attach, clone_tree};
 use crate::linux::path::{descriptor_path, failed, open_path};
 use crate::protocol::credentials::Credentials;
@@ -114,7 +114,7 @@ fn clone_source(root: &OwnedFd, point: &LivePoint) -> io::Result<Option<OwnedFd>
         Some(source) => clone_tree(&open(root, source, kind)?)?,
         None => clone_tree(&current)?,
     };
-    Ok((!point.is_read_only || set_read_only(&mount)?).then_some(mount))
+    Ok((!point.is_read_only || set_read_only(&mount, Depth::All)?).then_some(mount))
 }
 
 fn open(directory: impl AsFd, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {

@@ -5,6 +5,8 @@
 //! filter denies the same system calls as in containers, including the calls for keyrings and user
 //! namespaces. Other programs are not confined this way, because Apptainer and profilers need those
 //! calls.
+//!
+//! Without a sandbox, Landlock also does the work of read-only mounts.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,9 +14,10 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
+use job::TMP_DIRECTORIES;
 use landlock::{
-    ABI, Access, AccessFs, CompatLevel, Compatible, PathBeneath, Ruleset, RulesetAttr,
-    RulesetCreatedAttr,
+    ABI, Access, AccessFs, BitFlags, CompatLevel, Compatible, PathBeneath, Ruleset, RulesetAttr,
+    RulesetCreated, RulesetCreatedAttr,
 };
 use libc::c_long;
 use rustix::fs::{FileType, fstat};
@@ -76,6 +79,9 @@ const X32_BIT: c_long = 0x4000_0000;
 /// The newest Landlock version whose access rights the rules handle.
 const LANDLOCK: ABI = ABI::V5;
 
+/// The directories of devices, sockets, locks and the kernel's settings.
+const ALWAYS_WRITABLE: [&str; 4] = ["/dev", "/proc", "/run", "/sys"];
+
 /// The names of the system calls that are denied by the seccomp filter and in containers.
 pub fn denied_calls() -> Vec<&'static str> {
     DENIED_CALLS
@@ -126,10 +132,24 @@ impl SeccompLandlock {
 }
 
 impl ProgramRestrictions<'_> {
+    /// For a program without a sandbox: denies writes outside these directories and those of
+    /// devices and temporary files. Returns `None` before Linux 5.19.
+    pub(crate) fn of_writes(
+        directories: &[&Path],
+        streams: &[OwnedFd],
+    ) -> io::Result<Option<ProgramRestrictions<'static>>> {
+        let ruleset = write_ruleset(directories, streams).map_err(io::Error::other)?;
+        Ok(ruleset.map(|ruleset| ProgramRestrictions {
+            filters: &[],
+            ruleset: Some(ruleset),
+        }))
+    }
+
     /// Confines this process. It only makes system calls, so a new process that shares the memory
     /// of its parent may call it.
     pub(crate) fn enter(&self) -> Result<(), Errno> {
         if let Some(ruleset) = &self.ruleset {
+            rustix::thread::set_no_new_privs(true)?;
             // SAFETY: the call takes no pointer.
             let result =
                 unsafe { libc::syscall(libc::SYS_landlock_restrict_self, ruleset.as_raw_fd(), 0) };
@@ -184,15 +204,50 @@ enum RulesError {
     Io(#[from] io::Error),
 }
 
-/// The rules that allow the directories of the sandbox and the standard streams.
-fn ruleset(streams: &[OwnedFd]) -> Result<Option<OwnedFd>, RulesError> {
+/// Begins rules that deny these accesses.
+fn denying(access: BitFlags<AccessFs>) -> Result<RulesetCreated, RulesError> {
     // Before Linux 5.19, Landlock would deny every rename between directories.
-    let mut rules = Ruleset::default()
+    Ok(Ruleset::default()
         .set_compatibility(CompatLevel::SoftRequirement)
         .handle_access(AccessFs::Refer)?
         .set_compatibility(CompatLevel::BestEffort)
-        .handle_access(AccessFs::from_all(LANDLOCK))?
-        .create()?;
+        .handle_access(access)?
+        .create()?)
+}
+
+/// See `ProgramRestrictions::of_writes`.
+fn write_ruleset(
+    directories: &[&Path],
+    streams: &[OwnedFd],
+) -> Result<Option<OwnedFd>, RulesError> {
+    let writes = AccessFs::from_write(ABI::V3);
+    let mut rules = denying(writes)?;
+
+    let always = ALWAYS_WRITABLE
+        .iter()
+        .chain(&TMP_DIRECTORIES)
+        .map(Path::new);
+    for directory in always.chain(directories.iter().copied()) {
+        if let Ok(directory) = open_path(directory) {
+            rules = rules.add_rule(PathBeneath::new(directory, writes))?;
+        }
+    }
+
+    // Programs open their streams again, as in `echo > /dev/stderr`.
+    for stream in &streams[1..] {
+        if FileType::from_raw_mode(fstat(stream).map_err(io::Error::from)?.st_mode).is_file() {
+            rules = rules.add_rule(PathBeneath::new(
+                stream,
+                AccessFs::WriteFile | AccessFs::Truncate,
+            ))?;
+        }
+    }
+    Ok(rules.into())
+}
+
+/// The rules that allow the directories of the sandbox and the standard streams.
+fn ruleset(streams: &[OwnedFd]) -> Result<Option<OwnedFd>, RulesError> {
+    let mut rules = denying(AccessFs::from_all(LANDLOCK))?;
 
     // Access rights on the root directory also apply to `HOST`, so grant only the rights that `ls
     // /` needs.

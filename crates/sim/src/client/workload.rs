@@ -1,6 +1,7 @@
 //! The random requests of a client.
 
 use wire::job::Dependency;
+use wire::job::WritableDirectories;
 use wire::{AccountId, DependencyKind, Duration, JobId};
 
 use super::{Client, ClientLoad, ClientRequest, JobPlan, PROGRAM, tenants};
@@ -167,6 +168,9 @@ impl Client {
         let may_share = self.has_tenants && self.setup.is_empty() && plan.spec.redundancy.is_none();
         if may_share && context.random.happens(SHARED_PATHS_PER_MILLE) {
             plan.spec.host.cwd = Some(b"/shared".to_vec());
+        } else if plan.spec.redundancy.is_none() && context.random.happens(SHARED_PATHS_PER_MILLE) {
+            let paths = vec!["/shared".into()];
+            plan.spec.host.writable = Some(WritableDirectories { paths });
         }
         if context.random.happens(UNREPEATABLE_PER_MILLE) {
             plan.spec.retry.crash_limit = 1;

@@ -16,6 +16,7 @@ use wire::job::OutputRole;
 use wire::{EntryKind, Hash};
 
 use crate::tree::{FileStamp, HashIndex};
+use crate::workspace::scan::CACHE_TAG;
 
 /// The subdirectory of a destination that keeps deleted files, and replaced files whose content is
 /// not stored on the cluster.
@@ -96,16 +97,12 @@ impl Destination {
         Ok(entry.metadata()?.map(|found| (entry, found)))
     }
 
-    /// Fails if a local file is in the way of a result. Changes nothing.
-    pub(super) fn check_write(&self, result: &ResultEntry) -> io::Result<()> {
-        match self.existing(&result.path)? {
-            None => Ok(()),
-            Some((to, _)) if result.entry.kind != EntryKind::Directory => {
-                self.check(result, &to).map(drop)
-            }
-            Some((_, found)) if found.is_dir() => Ok(()),
-            Some(_) => conflict("a file with the name of this directory exists"),
-        }
+    /// True in a tree with a `CACHEDIR.TAG`. It may hold what a build has produced, and nothing in
+    /// it is the user's work.
+    pub(super) fn is_in_cache(&self, path: &Path) -> bool {
+        let above = path.ancestors().skip(1);
+        let mut above = above.filter(|directory| !directory.is_empty());
+        above.any(|directory| self.directory.join(directory).join(CACHE_TAG).exists())
     }
 
     /// Fails with `ErrorKind::AlreadyExists` if `to` has different content that must be kept.
@@ -135,20 +132,21 @@ impl Destination {
             return Ok(Replacement::Needless);
         }
         let is_partial = self.partial.peek(FileStamp::of_file(&found)).is_some();
-        if is_partial || written.is_some() && (self.is_forced || self.is_refreshed) {
+        let is_forced = self.is_forced || self.is_in_cache(&result.path);
+        if is_partial || written.is_some() && (is_forced || self.is_refreshed) {
             return Ok(Replacement::Safe);
         }
 
         match seen.and_then(|seen| replacement_of(seen, &found, local)) {
             Some(replacement) => Ok(replacement),
-            None if self.is_forced => Ok(Replacement::AfterMovingAside),
+            None if is_forced => Ok(Replacement::AfterMovingAside),
             None => conflict("a different file already exists; to replace it, add --force"),
         }
     }
 
     /// Fails with `ErrorKind::AlreadyExists` if a path that the job has deleted must be kept.
     /// Changes nothing.
-    pub(super) fn check_deletion(&self, path: &Path) -> io::Result<()> {
+    fn check_deletion(&self, path: &Path) -> io::Result<()> {
         let Some((entry, found)) = self.existing(path)? else {
             return Ok(());
         };
@@ -176,6 +174,15 @@ impl Destination {
             },
             Some((entry, _)) => self.move_aside(path, &entry),
         }
+    }
+
+    /// Moves a file aside if a download has written it and it is unchanged. Returns true if it did.
+    pub(super) fn move_aside_if_written(&self, path: &Path) -> bool {
+        let Ok(Some((entry, found))) = self.existing(path) else {
+            return false;
+        };
+        let is_written = self.written.peek(FileStamp::of_file(&found)).is_some();
+        is_written && self.move_aside(path, &entry).is_ok()
     }
 
     /// The directory to which the replaced and deleted files of the current job are moved.
@@ -417,25 +424,5 @@ mod tests {
 
         assert_eq!(delete(&destination, "d/e"), Ok(()));
         assert!(!path.join("d/e").exists());
-    }
-
-    #[test]
-    fn a_check_finds_files_that_are_in_the_way_and_creates_nothing() {
-        let (directory, destination) = a_destination(EntryState::Present, false);
-        let can_write = |path: &str| {
-            let result = ResultEntry {
-                path: path.into(),
-                entry: OutputEntry::empty(),
-                place: None,
-                is_match: false,
-                chunk: 0,
-                is_partial: false,
-            };
-            destination.check_write(&result).is_ok()
-        };
-        fs::write(directory.path().join("b"), "edited").expect("written");
-
-        assert!(can_write("new/x") && !can_write("a/x") && !can_write("b"));
-        assert!(!directory.path().join("new").exists());
     }
 }

@@ -1,7 +1,7 @@
 //! The local directory that results are written to.
 //!
 //! In the directory in which a job ran, its results are written to the paths at which it wrote
-//! them, and the deletions of a single chunk are applied. In any other directory, files from outside
+//! them, and its deletions are applied. In any other directory, files from outside
 //! the working directory stay below `.zg/root`.
 //!
 //! Trusted results may have any name in a destination that `zg job get` created. All other results
@@ -14,6 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use client::ResultDirectoryNames;
 use client::escape::{printable_path, quoted};
 use client::jobs::selection::find_chunk;
 use client::report::{Failure, Notes, listed};
@@ -22,13 +23,16 @@ use content::DirectoryHandle;
 use wire::path::as_path;
 use wire::record::JobRecord;
 
+use super::appends::appended_inputs;
 use super::destination::Destination;
-use super::merged::{CACHE_TAG, MergedResults};
+use super::merged::{CONFLICTS, MergedResults};
 use super::plan::{Creator, Plan, Planner, own_directory};
 use super::write::Fetched;
 use super::{DownloadOptions, Summary};
 use crate::local::umask;
 use crate::tree::ResultDirectories;
+use crate::workspace::protected::ProtectedPaths;
+use crate::workspace::scan::CACHE_TAG;
 
 /// The local directory for results. It is created when the first result is written.
 pub(super) struct LocalResults {
@@ -38,8 +42,8 @@ pub(super) struct LocalResults {
     /// False if the directory name comes from the job. The path must then not follow a symlink.
     is_chosen: bool,
     options: DownloadOptions,
-    /// True if all results of exactly one chunk are selected.
-    pub is_one_chunk: bool,
+    /// True if all results of one chunk are selected, or those of several are merged.
+    pub applies_deletions: bool,
     /// True if the job belongs to the user.
     is_own: bool,
     is_untrusted: bool,
@@ -51,10 +55,9 @@ pub(super) struct LocalResults {
     /// The protected paths that were neither written nor deleted.
     left_out: BTreeSet<PathBuf>,
     /// See the same fields of `Plan`.
-    pub is_incomplete: bool,
     leaving_symlinks: BTreeSet<PathBuf>,
     has_root_files: bool,
-    /// The paths that merged chunks have deleted.
+    /// See `Plan::not_deleted`.
     not_deleted: BTreeSet<PathBuf>,
     /// The directories to which replaced files may have been moved.
     replaced: BTreeSet<PathBuf>,
@@ -80,7 +83,7 @@ impl LocalResults {
             },
             number: found.number,
             options,
-            is_one_chunk: false,
+            applies_deletions: false,
             is_own,
             is_untrusted: false,
             destination: None,
@@ -88,7 +91,6 @@ impl LocalResults {
             made: ResultDirectories::open(),
             fetched: Fetched::default(),
             left_out: BTreeSet::new(),
-            is_incomplete: false,
             leaving_symlinks: BTreeSet::new(),
             has_root_files: false,
             not_deleted: BTreeSet::new(),
@@ -171,38 +173,90 @@ impl LocalResults {
         self.apply(connection, plan)
     }
 
-    /// Writes merged results. Returns false, and writes nothing, if there is any conflict.
+    /// Writes merged results below `prefix`, and their conflicting versions to `CONFLICTS`.
     pub(super) fn write_merged(
         &mut self,
         connection: &mut Connection,
         merged: MergedResults,
-    ) -> Result<bool, Failure> {
-        let pages = merged.finish(&mut self.fetched.conflicts, &mut self.left_out);
-        if self.has_failed() {
-            return Ok(false);
-        }
+        prefix: &[u8],
+    ) -> Result<(), Failure> {
+        let appended = appended_inputs(connection, merged.repeated())?;
+        let is_cache =
+            |directory: &[u8]| self.path.join(as_path(directory)).join(CACHE_TAG).exists();
+        let merge = merged.finish(&appended, is_cache, prefix);
 
         let mut plans = Vec::new();
-        for (job, page) in pages {
+        for (job, page) in merge.pages {
             let job = connection.job_by_id(job)?;
             plans.push(self.plan(connection, &job, page)?);
         }
-
-        for plan in &plans {
-            let destination = self.destination.as_mut().expect("a plan has opened it");
-            self.fetched.conflicts.extend(plan.conflicts(destination));
-        }
-        if !self.has_failed() {
-            self.ask_for_outside(&mut plans);
-        }
-        if self.has_failed() {
-            return Ok(false);
-        }
-
+        self.ask_for_outside(&mut plans);
         for plan in plans {
             self.apply(connection, plan)?;
         }
-        Ok(true)
+
+        let real = self.path.canonicalize().unwrap_or_default();
+        self.left_out
+            .extend(merge.left_out.iter().map(|path| real.join(path)));
+        if !merge.conflicts.is_empty() {
+            let directory = real.join(CONFLICTS);
+            let _ = std::fs::write(directory.join(".gitignore"), "*\n");
+            self.fetched.failed.push(format!(
+                "several chunks wrote {}; their versions are in {}",
+                listed(merge.conflicts.iter().map(|name| printable_path(name))),
+                shown(&directory)
+            ));
+        }
+        Ok(())
+    }
+
+    /// Moves aside the leftovers in the directories of a job's chunks, if an earlier download has
+    /// written them and they are unchanged. `below` is the job's directory in that of its graph.
+    pub(super) fn remove_stale(
+        &mut self,
+        job: &JobRecord,
+        below: &Path,
+        names: &mut ResultDirectoryNames,
+    ) -> Result<(), Failure> {
+        if self.leftovers.is_empty() || !job.state.is_terminal() {
+            return Ok(());
+        }
+        if self.destination.is_none() {
+            self.open()
+                .map_err(|error| ClientError::local(self.path.display(), error))?;
+        }
+        let destination = self.destination.as_mut().expect("opened above");
+        if destination.job.0 != job.number {
+            destination.job = (job.number, None);
+        }
+
+        let mut rows = BTreeSet::new();
+        for chunk in 0..job.counts.total() as u32 {
+            rows.extend(
+                names
+                    .directory(chunk)?
+                    .map(|name| below.join(as_path(&name))),
+            );
+        }
+        self.leftovers.retain(|path| {
+            let is_in_row = path
+                .ancestors()
+                .skip(1)
+                .any(|above| !above.is_empty() && rows.contains(above));
+            !(is_in_row && destination.move_aside_if_written(path))
+        });
+        self.replaced.insert(destination.replaced_directory());
+        Ok(())
+    }
+
+    /// True if a change was left out that is more than the state of a program.
+    pub(super) fn is_incomplete(&self) -> bool {
+        let protected = ProtectedPaths::of_user(&self.path);
+        // git rewrites its index even in commands that only read.
+        let is_state = |path: &PathBuf| protected.is_setting(path) || is_git_index(path);
+        self.left_out
+            .iter()
+            .any(|path| !is_state(path) && !path.ends_with(".zg"))
     }
 
     fn plan(
@@ -249,15 +303,20 @@ impl LocalResults {
 
         let is_root_made = workspace.is_none() && is_made(&self.made, real);
         let tops: BTreeSet<&OsStr> = page.iter().filter_map(own_directory).collect();
-        let made = tops.into_iter().map(|top| real.join(top));
+        let made = tops
+            .into_iter()
+            .filter(|top| *top != ".zg")
+            .map(|top| real.join(top));
         let made: BTreeSet<PathBuf> = made.filter(|top| is_made(&self.made, top)).collect();
 
-        let mut planner = Planner::new(destination, workspace.as_ref(), self.is_one_chunk);
+        let mut planner = Planner::new(destination, workspace.as_ref(), self.applies_deletions);
         for result in page {
             let top = own_directory(&result).map(|top| real.join(top));
             let creator = if is_root_made {
                 Creator::Zg
-            } else if top.is_some_and(|top| made.contains(&top)) {
+            } else if result.path.starts_with(CONFLICTS)
+                || top.is_some_and(|top| made.contains(&top))
+            {
                 Creator::ZgInUserDirectory
             } else {
                 Creator::User
@@ -268,7 +327,6 @@ impl LocalResults {
         let mut plan = planner.finish();
         plan.made = made;
         self.left_out.append(&mut plan.left_out);
-        self.is_incomplete |= plan.is_incomplete;
         self.leaving_symlinks.append(&mut plan.leaving_symlinks);
         self.has_root_files |= plan.has_root_files;
         self.not_deleted.append(&mut plan.not_deleted);
@@ -337,9 +395,8 @@ impl LocalResults {
     /// failure.
     pub(super) fn has_failed(&mut self) -> bool {
         for (path, why) in std::mem::take(&mut self.fetched.conflicts) {
-            let above = as_path(&path).ancestors().skip(1);
-            let mut above = above.filter(|directory| *directory != Path::new(""));
-            if !above.any(|it| self.path.join(it).join(CACHE_TAG).exists()) {
+            let destination = self.destination.as_ref().expect("a plan has opened it");
+            if !destination.is_in_cache(as_path(&path)) {
                 self.fetched.failed.push(why);
             }
         }
@@ -356,7 +413,7 @@ impl LocalResults {
         }
     }
 
-    pub(super) fn warn_of_leftovers(&self, notes: &dyn Notes) {
+    fn warn_of_leftovers(&self, notes: &dyn Notes) {
         if !self.leftovers.is_empty() {
             let paths = self.leftovers.iter();
             notes.warn(&format!(
@@ -409,7 +466,7 @@ impl LocalResults {
         }
         if !self.not_deleted.is_empty() {
             notes.note(&format!(
-                "zg: job {number} deleted {}; only a download of one whole chunk deletes files",
+                "zg: job {number} deleted {}; a download of single files deletes nothing",
                 listed(self.not_deleted.iter().map(|path| shown(path)))
             ));
         }
@@ -428,6 +485,10 @@ impl Drop for LocalResults {
     fn drop(&mut self) {
         self.made.save();
     }
+}
+
+fn is_git_index(path: &Path) -> bool {
+    path.ends_with("index") && path.iter().any(|name| name == ".git")
 }
 
 /// True if a directory does not exist yet, or `zg job get` created it.

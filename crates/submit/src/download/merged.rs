@@ -1,81 +1,125 @@
 //! `--merge`: combines the results of all chunks, using their paths within each chunk.
+//!
+//! A file that one chunk has written is always merged. So are equal files of several chunks, unless
+//! each has appended to the same input. All other versions conflict, and go to `CONFLICTS`.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use client::ResultEntry;
-use client::escape::printable;
 use wire::job::OutputRole;
 use wire::path::as_path;
 use wire::{EntryKind, JobId};
 
 use crate::workspace::protected::{is_control_file, is_dot_file};
+use crate::workspace::scan::CACHE_TAG;
 
-/// The file that marks its directory as a cache, in which conflicts do not count.
-pub(super) const CACHE_TAG: &str = "CACHEDIR.TAG";
+/// The subdirectory of a destination that has the conflicting versions, in their chunks'
+/// directories.
+pub(super) const CONFLICTS: &str = ".zg/conflicts";
 
 #[derive(Default)]
 pub(super) struct MergedResults {
-    results: BTreeMap<Vec<u8>, (JobId, ResultEntry)>,
-    /// The names for which chunks have different files, each with the reason.
-    conflicts: BTreeMap<Vec<u8>, String>,
+    /// The versions of each name. A directory is listed only once.
+    versions: BTreeMap<Vec<u8>, Vec<(JobId, ResultEntry)>>,
+}
+
+/// What a merge writes.
+#[derive(Default)]
+pub(super) struct Merge {
+    /// The results of each job, with their paths in the destination.
+    pub pages: BTreeMap<JobId, Vec<ResultEntry>>,
+    /// The names whose versions go to `CONFLICTS`.
+    pub conflicts: Vec<PathBuf>,
+    /// The conflicting files that are only the state of a program. They are written nowhere.
+    pub left_out: BTreeSet<PathBuf>,
 }
 
 impl MergedResults {
     pub(super) fn add(&mut self, job: JobId, page: Vec<ResultEntry>) {
         for result in page {
-            match self.results.entry(result.entry.name.clone()) {
-                Entry::Vacant(vacant) => drop(vacant.insert((job, result))),
-                Entry::Occupied(known) if is_equal(&known.get().1, &result) => {}
-                Entry::Occupied(known) => {
-                    let why = conflict(&known.get().1, &result);
-                    self.conflicts.entry(result.entry.name).or_insert(why);
-                }
+            let versions = self.versions.entry(result.entry.name.clone()).or_default();
+            if !(is_directory(&result)
+                && versions.first().is_some_and(|first| is_directory(&first.1)))
+            {
+                versions.push((job, result));
             }
         }
     }
 
-    /// Returns the results of each job, with their names as their paths. Conflicting results are
-    /// added to `conflicts` instead, or to `left_out` if they are only the state of a program.
+    /// One version of each file that several chunks have left with the same content.
+    pub(super) fn repeated(&self) -> impl Iterator<Item = &(JobId, ResultEntry)> {
+        let repeated = self
+            .versions
+            .values()
+            .filter(|versions| versions.len() > 1 && are_equal(versions));
+        let firsts = repeated.map(|versions| &versions[0]);
+        firsts.filter(|(_, result)| result.entry.kind == EntryKind::File && result.entry.length > 0)
+    }
+
+    /// `appended` has the names of those `repeated` files that are an input with appended bytes.
+    /// `is_cache` is true for a directory that the destination marks as a cache. The merged files
+    /// are placed below `prefix`.
     pub(super) fn finish(
-        mut self,
-        conflicts: &mut Vec<(Vec<u8>, String)>,
-        left_out: &mut BTreeSet<PathBuf>,
-    ) -> BTreeMap<JobId, Vec<ResultEntry>> {
-        for (name, (_, result)) in &self.results {
-            if let OutputRole::Deleted(_) = OutputRole::of(name) {
-                continue;
+        self,
+        appended: &BTreeSet<Vec<u8>>,
+        is_cache: impl Fn(&[u8]) -> bool,
+        prefix: &[u8],
+    ) -> Merge {
+        let mut conflicting = BTreeSet::new();
+        for (name, versions) in &self.versions {
+            if !are_equal(versions) || appended.contains(name) {
+                conflicting.insert(name.clone());
             }
 
-            let mut above = directories_of(name).filter_map(|it| self.results.get(it));
-            if let Some((_, file)) = above.find(|(_, it)| it.entry.kind != EntryKind::Directory) {
-                let why = conflict(file, result);
-                self.conflicts.entry(file.entry.name.clone()).or_insert(why);
+            // A deletion lies below the others of its directory.
+            if !matches!(OutputRole::of(name), OutputRole::Deleted(_)) {
+                let is_file = |above: &&[u8]| {
+                    let mut versions = self.versions.get(*above).into_iter().flatten();
+                    versions.any(|(_, result)| !is_directory(result))
+                };
+                conflicting.extend(directories_of(name).find(is_file).map(Vec::from));
             }
         }
 
-        for (name, why) in &self.conflicts {
-            let mut tags = directories_of(name).map(|it| [it, b"/", CACHE_TAG.as_bytes()].concat());
+        let mut merge = Merge::default();
+        let mut dropped = BTreeSet::new();
+        for name in &conflicting {
+            let is_tagged = |directory: &[u8]| {
+                let tag = [directory, b"/", CACHE_TAG.as_bytes()].concat();
+                self.versions.contains_key(&tag) || is_cache(directory)
+            };
             if let Some(path) = state_file(name) {
-                left_out.insert(path);
-            } else if !tags.any(|tag| self.results.contains_key(&tag)) {
-                conflicts.push((name.clone(), why.clone()));
+                merge.left_out.insert(path);
+                dropped.insert(name.clone());
+            } else if directories_of(name).any(is_tagged) {
+                dropped.insert(name.clone());
+            } else {
+                merge.conflicts.push(as_path(name).to_owned());
             }
         }
 
-        let mut pages: BTreeMap<JobId, Vec<ResultEntry>> = BTreeMap::new();
-        for (path, (job, result)) in self.results {
-            let mut names = directories_of(&path).chain([&path[..]]);
-            if !names.any(|name| self.conflicts.contains_key(name)) {
-                drop(names);
-                pages.entry(job).or_default().push(ResultEntry {
-                    path: path.into(),
-                    ..result
-                });
+        for (name, mut versions) in self.versions {
+            let mut names = directories_of(&name).chain([&name[..]]);
+            match names.find(|name| conflicting.contains(*name)) {
+                Some(conflict) if dropped.contains(conflict) => continue,
+                Some(_) => {
+                    for (_, result) in &mut versions {
+                        result.path = [CONFLICTS.as_bytes(), b"/", result.path.as_bytes()]
+                            .concat()
+                            .into();
+                    }
+                }
+                None => {
+                    versions.truncate(1);
+                    versions[0].1.path = [prefix, &name].concat().into();
+                }
+            }
+            for (job, result) in versions {
+                merge.pages.entry(job).or_default().push(result);
             }
         }
-        pages
+        merge
     }
 }
 
@@ -94,17 +138,15 @@ fn directories_of(name: &[u8]) -> impl Iterator<Item = &[u8]> {
     slashes.map(|at| &name[..at])
 }
 
-fn is_equal(one: &ResultEntry, other: &ResultEntry) -> bool {
-    let [one, other] = [one, other].map(|it| (it.entry.kind, it.entry.hash, &it.entry.target));
-    one == other
+fn is_directory(result: &ResultEntry) -> bool {
+    result.entry.kind == EntryKind::Directory
 }
 
-fn conflict(one: &ResultEntry, other: &ResultEntry) -> String {
-    format!(
-        "cannot merge: {} and {} differ; give each chunk its own file name",
-        printable(one.path.as_bytes()),
-        printable(other.path.as_bytes())
-    )
+fn are_equal(versions: &[(JobId, ResultEntry)]) -> bool {
+    let first = &versions[0].1.entry;
+    versions.iter().all(|(_, ResultEntry { entry, .. })| {
+        (entry.kind, entry.hash, &entry.target) == (first.kind, first.hash, &first.target)
+    })
 }
 
 #[cfg(test)]
@@ -113,37 +155,85 @@ mod tests {
 
     use super::*;
 
-    fn result(name: &str, content: &str) -> ResultEntry {
-        ResultEntry {
-            path: name.into(),
-            entry: OutputEntry {
-                name: name.into(),
+    /// Merges files such as `1/a=x`, and returns the paths that are written.
+    fn merged(files: &[&str], appended: &[&str]) -> Vec<String> {
+        let mut results = MergedResults::default();
+        for file in files {
+            let (path, content) = file.split_once('=').expect("it has a content");
+            let entry = OutputEntry {
+                name: path[2..].into(),
                 hash: content::hash_bytes(content.as_bytes()),
                 ..OutputEntry::empty()
-            },
-            place: None,
-            is_match: false,
-            chunk: 0,
-            is_partial: false,
+            };
+            let result = ResultEntry {
+                path: path.into(),
+                entry,
+                place: None,
+                is_match: false,
+                chunk: 0,
+                is_partial: false,
+            };
+            results.add(JobId([1; 16]), vec![result]);
         }
+
+        let appended = appended.iter().map(|name| Vec::from(*name)).collect();
+        let merge = results.finish(&appended, |directory| directory == b"cache", b"");
+        merge
+            .pages
+            .into_values()
+            .flatten()
+            .map(|result| result.path.to_string())
+            .collect()
     }
 
     #[test]
-    fn caches_and_the_state_of_programs_are_no_conflicts() {
-        let mut merged = MergedResults::default();
-        for content in ["1", "2"] {
-            let names = ["db", "c/last", ".git/index", ".zg/root/home/ann/.config/x"];
-            merged.add(JobId::NIL, names.map(|it| result(it, content)).into());
-            merged.add(JobId::NIL, vec![result("c/CACHEDIR.TAG", "")]);
-        }
+    fn a_conflict_does_not_keep_other_files_from_landing() {
+        let paths = merged(
+            &[
+                "1/a=1", "1/log=1", "1/same=1", "2/b=2", "2/log=2", "2/same=1",
+            ],
+            &[],
+        );
 
-        let mut conflicts = Vec::new();
-        let mut left_out = BTreeSet::new();
-        let pages = merged.finish(&mut conflicts, &mut left_out);
+        assert_eq!(
+            paths,
+            [
+                "a",
+                "b",
+                ".zg/conflicts/1/log",
+                ".zg/conflicts/2/log",
+                "same"
+            ]
+        );
+    }
 
-        assert_eq!(conflicts.len(), 1);
-        assert_eq!(conflicts[0].0, b"db");
-        assert_eq!(left_out.len(), 2);
-        assert_eq!(pages[&JobId::NIL].len(), 1);
+    #[test]
+    fn equal_appends_conflict() {
+        let paths = merged(&["1/log=x", "2/log=x"], &["log"]);
+
+        assert_eq!(paths, [".zg/conflicts/1/log", ".zg/conflicts/2/log"]);
+    }
+
+    #[test]
+    fn a_file_conflicts_with_a_directory_of_its_name() {
+        let paths = merged(&["1/a=1", "2/a/b=2"], &[]);
+
+        assert_eq!(paths, [".zg/conflicts/1/a", ".zg/conflicts/2/a/b"]);
+    }
+
+    #[test]
+    fn conflicts_in_caches_do_not_count() {
+        let paths = merged(
+            &[
+                "1/cache/a=1",
+                "2/cache/a=2",
+                "1/t/CACHEDIR.TAG=",
+                "1/t/a=1",
+                "2/t/a=2",
+            ],
+            &[],
+        );
+
+        assert_eq!(paths, ["t/CACHEDIR.TAG"]);
     }
 }

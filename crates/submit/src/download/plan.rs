@@ -38,12 +38,9 @@ pub(super) struct Plan {
     pub left_out: BTreeSet<PathBuf>,
     /// The paths of `left_out` that are symlinks to something outside their project or place.
     pub leaving_symlinks: BTreeSet<PathBuf>,
-    /// True if `left_out` has a file outside the project that is more than a program's setting, or
-    /// a symlink that should have replaced a local file.
-    pub is_incomplete: bool,
-    /// True if such a file is written below a `.zg/root`.
+    /// True if a file from outside the working directory is written below a `.zg/root`.
     pub has_root_files: bool,
-    /// The paths that were deleted by one of several chunks.
+    /// The deleted paths, if only some files are selected.
     pub not_deleted: BTreeSet<PathBuf>,
 }
 
@@ -62,7 +59,7 @@ pub(super) struct Planner<'a> {
     directory: &'a Path,
     /// Set if the job ran in `directory`.
     workspace: Option<&'a JobWorkspace>,
-    is_one_chunk: bool,
+    applies_deletions: bool,
     protected: ProtectedPaths,
     plan: Plan,
 }
@@ -71,7 +68,7 @@ impl<'a> Planner<'a> {
     pub(super) fn new(
         destination: &'a Destination,
         workspace: Option<&'a JobWorkspace>,
-        is_one_chunk: bool,
+        applies_deletions: bool,
     ) -> Self {
         let directory = destination.directory();
         let project = workspace.and_then(JobWorkspace::project_dir);
@@ -79,7 +76,7 @@ impl<'a> Planner<'a> {
         Self {
             directory,
             workspace,
-            is_one_chunk,
+            applies_deletions,
             protected: ProtectedPaths::of_user(project),
             plan: Plan {
                 job: destination.job.clone(),
@@ -132,14 +129,11 @@ impl<'a> Planner<'a> {
             return self.leave_out_symlink(path, target);
         }
         if !self.admit(&path, is_directory) {
-            let is_outside = !path.starts_with(&self.plan.project);
-            self.plan.is_incomplete |=
-                is_outside && !is_directory && !self.protected.is_setting(&path);
             self.plan.left_out.extend((!is_directory).then_some(path));
             return;
         }
 
-        if is_in_place && self.is_one_chunk && self.has_changed_kind(&path, is_directory) {
+        if is_in_place && self.applies_deletions && self.has_changed_kind(&path, is_directory) {
             self.delete_tree(&path);
         }
         result.path = self.short(&path).into();
@@ -169,9 +163,6 @@ impl<'a> Planner<'a> {
             return;
         }
 
-        // Programs would silently read an old file that stays in its place.
-        let is_stale = path.symlink_metadata().is_ok();
-        self.plan.is_incomplete |= is_stale || !path.starts_with(&self.plan.project);
         self.plan.leaving_symlinks.insert(path.clone());
         self.plan.left_out.insert(path);
     }
@@ -191,7 +182,11 @@ impl<'a> Planner<'a> {
         if self.directory.starts_with(path) || self.protected.contains(path) {
             return false;
         }
-        if path.starts_with(&self.plan.project) {
+        // The user has named a path there.
+        let is_temporary = self
+            .workspace
+            .is_some_and(|workspace| workspace.temporary.iter().any(|tmp| path.starts_with(tmp)));
+        if path.starts_with(&self.plan.project) || is_temporary && self.protected.is_scratch(path) {
             return true;
         }
 
@@ -220,7 +215,7 @@ impl<'a> Planner<'a> {
     }
 
     fn add_deletion(&mut self, path: PathBuf) {
-        if self.is_one_chunk {
+        if self.applies_deletions {
             self.delete_tree(&path);
         } else {
             self.plan.not_deleted.insert(path);
@@ -253,32 +248,6 @@ impl Plan {
         let is_inside = |path: &Path| path.is_relative() || path.starts_with(&self.project);
         self.deleted.retain(|path| is_inside(path));
         self.own.retain(|result| is_inside(&result.path));
-    }
-
-    /// Returns the paths at which `apply` would keep a local file, each with the reason.
-    pub(super) fn conflicts(&self, destination: &mut Destination) -> Vec<(Vec<u8>, String)> {
-        destination.job = self.job.clone();
-
-        let mut conflicts = Vec::new();
-        for path in &self.deleted {
-            if let Err(error) = destination.check_deletion(path) {
-                conflicts.push(failure(path, "delete", &error));
-            }
-        }
-
-        let deleted: BTreeSet<&Path> = self.deleted.iter().map(PathBuf::as_path).collect();
-        for (results, is_refreshed) in [(&self.refreshed, true), (&self.own, false)] {
-            destination.is_refreshed = is_refreshed;
-            for result in results {
-                let path = &result.path;
-                if !path.ancestors().any(|it| deleted.contains(it))
-                    && let Err(error) = destination.check_write(result)
-                {
-                    conflicts.push(failure(path, "write", &error));
-                }
-            }
-        }
-        conflicts
     }
 
     /// Deletes first, because a result may take the name of a deleted entry.
@@ -336,12 +305,12 @@ mod tests {
 
     /// Plans results with these names for the project `p`. `@` stands for the directory above it,
     /// and `NAME -> TARGET` is a symlink.
-    fn plan(top: &Path, names: &[&str], is_one_chunk: bool) -> Plan {
-        plan_in(Creator::User, top, names, is_one_chunk)
+    fn plan(top: &Path, names: &[&str], applies_deletions: bool) -> Plan {
+        plan_in(Creator::User, top, names, applies_deletions)
     }
 
     /// Like `plan`. Unless the user is the creator, the results go to the chunk directory `1`.
-    fn plan_in(creator: Creator, top: &Path, names: &[&str], is_one_chunk: bool) -> Plan {
+    fn plan_in(creator: Creator, top: &Path, names: &[&str], applies_deletions: bool) -> Plan {
         let prefix = if creator == Creator::User { "" } else { "1/" };
         let project = top.join("p");
         let root = top.as_os_str().as_bytes().to_vec();
@@ -356,7 +325,7 @@ mod tests {
         let handle = DirectoryHandle::open(&project).expect("it exists");
         let destination = Destination::open(handle, &project, false);
 
-        let mut planner = Planner::new(&destination, Some(&workspace), is_one_chunk);
+        let mut planner = Planner::new(&destination, Some(&workspace), applies_deletions);
         for name in names {
             let (name, target, kind) = match name.split_once(" -> ") {
                 Some((name, target)) => (name, target, EntryKind::Symlink),
@@ -405,20 +374,19 @@ mod tests {
     }
 
     #[test]
-    fn a_symlink_out_of_the_project_is_left_out_and_fails_if_an_old_file_stays() {
+    fn a_symlink_out_of_the_project_is_left_out_unless_it_is_unchanged() {
         let (_temporary, top) = a_directory(&["p/file"]);
         std::os::unix::fs::symlink("/data/old", top.join("p/link")).expect("created");
 
-        for (result, left_out, is_incomplete) in [
-            ("new -> /data/new", 1, false),
-            ("file -> /data/new", 1, true),
-            ("link -> /data/new", 1, true),
-            ("link -> /data/old", 0, false),
+        for (result, left_out) in [
+            ("new -> /data/new", 1),
+            ("file -> /data/new", 1),
+            ("link -> /data/new", 1),
+            ("link -> /data/old", 0),
         ] {
             let plan = plan(&top, &[result], true);
             assert!(plan.own.is_empty(), "{result}");
             assert_eq!(plan.left_out.len(), left_out, "{result}");
-            assert_eq!(plan.is_incomplete, is_incomplete, "{result}");
         }
     }
 

@@ -3,6 +3,7 @@
 //!
 //! This step is pure, and lists every field that differs from the completed request.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use client::JobRequest;
@@ -67,7 +68,10 @@ pub(super) fn definition(
         in_place_inputs.extend(selection.in_place.iter().cloned());
     }
 
+    let writable = writable(job, selection);
+
     JobRequest {
+        writable,
         submit_dir: request.submit_dir.or(Some(here.into())),
         places: places.or(request.places),
         input: [job.inputs.stored.clone(), additions.inputs].concat(),
@@ -91,4 +95,26 @@ pub(super) fn definition(
         merge: false,
         ..request
     }
+}
+
+/// See `JobRequest::writable`. A printed definition has it already.
+fn writable(job: ObservedJob<'_>, selection: &Selection) -> Option<Vec<Text>> {
+    let ObservedJob {
+        request,
+        surroundings,
+        mode,
+        ..
+    } = job;
+    if request.submit_dir.is_some() && !request.is_typed() {
+        return request.writable.clone();
+    }
+    if !request.has_read_only_machine() || mode.files.has_cwd() {
+        return None;
+    }
+
+    let typed = request.writable.iter().flatten();
+    let mut paths =
+        BTreeSet::from_iter(typed.map(|path| surroundings.here.absolute(path.as_path())));
+    paths.extend(mode.writable(request, surroundings, &selection.project));
+    Some(paths.into_iter().map(Text::from).collect())
 }

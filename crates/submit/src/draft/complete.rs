@@ -12,7 +12,7 @@ use wire::ResultNaming;
 use wire::job::TableFactor;
 
 use super::DraftBuilder;
-use crate::table::{Cells, LocalRows, RemoteRows};
+use crate::table::{Cells, LocalRows, RemoteRows, WORKER_PREFIX};
 use crate::url::{self, Transfers};
 
 impl DraftBuilder<'_> {
@@ -21,6 +21,7 @@ impl DraftBuilder<'_> {
         &mut self,
         request: JobRequest,
     ) -> Result<(JobRequest, LocalRows), Failure> {
+        self.worker_data = Default::default();
         let request = with_followed_chunks(request);
         let typed = self.connection.completed(request, &mut self.referents)?;
 
@@ -57,6 +58,7 @@ impl DraftBuilder<'_> {
                 ));
             }
         }
+        let request = self.with_worker_data(request)?;
         Ok((with_spelled_out_replace(request, &rows.names()), rows))
     }
 }
@@ -92,6 +94,11 @@ impl RemoteRows for ClusterRows<'_, '_> {
     }
 
     fn objects(&mut self, column: &str, url: &Text) -> Result<Cells, Failure> {
+        if url.0.starts_with(WORKER_PREFIX.as_bytes()) {
+            let files = self.builder.files_on_workers(self.request, url)?;
+            return Ok((vec![column.to_owned()], files));
+        }
+
         let DraftBuilder {
             connection,
             notes,

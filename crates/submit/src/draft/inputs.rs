@@ -187,7 +187,10 @@ impl DraftBuilder<'_> {
 
             match names.unescape(&word.0).map(Text) {
                 None => inputs.of_chunks.push(word),
-                Some(word) if inputs.is_only_on_workers(word.as_path()) => {
+                // With `SRC:DST`, the file would have to be uploaded.
+                Some(word)
+                    if !word.0.contains(&b':') && inputs.is_only_on_workers(word.as_path()) =>
+                {
                     inputs.on_workers.push(word.as_path().to_owned());
                 }
                 Some(word) => inputs.local.extend(local::inputs(word.as_os_str())?),

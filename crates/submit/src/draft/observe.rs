@@ -11,7 +11,7 @@ use super::DraftBuilder;
 use super::build::PlainOptions;
 use crate::environment::Environment;
 use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
-use crate::mode::{Caller, Submission, is_paid};
+use crate::mode::{Caller, Submission};
 use crate::surroundings::{Here, Inputs, Surroundings};
 use crate::table::LocalRows;
 use crate::tree::ResultDirectories;
@@ -52,10 +52,18 @@ impl DraftBuilder<'_> {
         options.stderr = path_on_worker(request.stderr.as_ref(), &here, &names)?;
         options.begin = request.begin.map(Begin::without_local_time).transpose()?;
 
-        let surroundings = self.surroundings(request, submission, rows, here)?;
+        let mut surroundings = self.surroundings(request, submission, rows, here)?;
         if submission.inherits(request) && !request.no_input {
             inputs.directories_of_workers = surroundings.sharing.of_workers.clone();
         }
+        let named = &self.worker_data.directories;
+        inputs.directories_of_workers.extend_from_slice(named);
+
+        let writable = request.writable.iter().flatten();
+        let writable = writable.filter(|_| submission == Submission::Wish);
+        let writable = writable.map(|path| surroundings.here.absolute(path.as_path()));
+        surroundings.sharing.named = writable.chain(named.iter().cloned()).collect();
+
         for word in &request.software {
             let (input, mount) = self.built_software(word)?;
             words.push(input);
@@ -112,7 +120,7 @@ impl DraftBuilder<'_> {
             self.sharing = Some(Sharing::detect(self.connection)?);
         }
 
-        if self.caller == Caller::Live && is_paid(request) {
+        if self.caller == Caller::Live && request.is_paid() {
             let note = "zg: a paid job gets only its inputs, not your live files";
             self.notes.warn(note);
         }

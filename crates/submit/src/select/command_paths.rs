@@ -13,7 +13,9 @@ use job::{is_of_system, replace};
 use wire::path::as_path;
 
 use super::ObservedJob;
+use super::temporary::TemporaryPaths;
 use crate::local::program::search;
+use crate::mode::Delivery;
 use crate::surroundings::Here;
 
 /// Maximum number of chunks whose arguments are examined.
@@ -36,6 +38,7 @@ pub(super) struct CommandPaths {
     pub programs: BTreeSet<PathBuf>,
     /// The files and directories that the arguments name.
     pub named: BTreeSet<PathBuf>,
+    pub temporary: TemporaryPaths,
     /// The program and its interpreter.
     pub started: BTreeSet<PathBuf>,
     /// The program, if it was typed as a relative path.
@@ -69,10 +72,15 @@ impl CommandPaths {
         let arguments = request.command.iter().skip(usize::from(program.is_some()));
         let arguments = arguments.chain(&request.shell);
         let words: BTreeSet<Vec<u8>> = arguments.flat_map(|argument| words(&argument.0)).collect();
+        let has_temporary =
+            job.mode.inherits && job.mode.delivery == Delivery::Mount && !request.host_tmp;
         let (varying, constant): (Vec<_>, Vec<_>) = words.iter().partition(|it| names.is_in(it));
         for word in constant {
             paths.add_word(as_path(word), here);
             paths.add_searched(as_path(word), job);
+            if has_temporary {
+                paths.temporary.add(as_path(word), job);
+            }
         }
 
         let count = if varying.is_empty() {
@@ -82,7 +90,11 @@ impl CommandPaths {
         };
         rows.for_each(count, |values| {
             for word in &varying {
-                paths.add_word(as_path(&values.argument(word)), here);
+                let value = values.argument(word);
+                paths.add_word(as_path(&value), here);
+                if has_temporary {
+                    paths.temporary.add(as_path(&value), job);
+                }
             }
             Ok(())
         })?;

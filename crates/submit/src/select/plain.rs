@@ -246,7 +246,9 @@ pub(super) fn refusal(name: &str, entry: &LocalEntry) -> Failure {
 
     let (why, to_leave_out) = match entry.verdict.rule {
         Rule::Hide => ("is hidden", "choose inputs and patterns without it"),
-        Rule::Send | Rule::Shared => ("is not a regular file", "list it in .zgignore"),
+        Rule::Send | Rule::Shared | Rule::Writable => {
+            ("is not a regular file", "list it in .zgignore")
+        }
         Rule::Ask => ("needs your consent", "list it in .zgignore"),
     };
     Failure::usage(format!("{name} cannot be sent: {path} {why}")).hint(format!(

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use client::JobRequest;
 use client::report::Failure;
 use client::request::Text;
+use content::Stamp;
 use job::{TMP_DIRECTORIES, can_be_covered, is_in_tmp};
 use wire::job::{InputRole, LayerKind, MountKind};
 use wire::path::{RelativePath, UserPath};
@@ -147,6 +148,7 @@ fn select_with(files: &JobFiles<'_>, has_zg_ignore: bool) -> Result<Option<Selec
         file_systems: surroundings.sharing.evidence_for(&in_place),
     };
     selector.selection.record = Some(record);
+    selector.selection.is_git_index_stale = selector.is_git_index_stale();
     selector.finish(&roots, origin, &own, &placed).map(Some)
 }
 
@@ -188,6 +190,7 @@ fn kinds_of(files: &JobFiles<'_>, wanted: &WantedPaths, inputs: &[&LocalInput]) 
     paths.extend(here.typed_home.clone().filter(|_| here.home.is_some()));
     let software = wanted.used.iter().chain(&wanted.active);
     paths.extend(software.chain(&wanted.modules).cloned());
+    paths.extend(files.command.temporary.roots.iter().cloned());
 
     // Rows may have a million files in one directory, which then becomes the root.
     let inputs = inputs.iter().map(|input| here.absolute(&input.path));
@@ -222,6 +225,9 @@ fn grants_of(wanted: &WantedPaths, files: &JobFiles<'_>, kinds: &PathKinds) -> G
         ..wanted.to_grants(files.here)
     };
     let matched = files.grant_inputs(&mut grants);
+    grants
+        .linked
+        .extend(files.command.temporary.sent.iter().map(Text::from));
 
     let named = files.command.named.iter().chain(&files.command.programs);
     let named = named.filter(|path| path.is_file()).chain(&matched);
@@ -242,6 +248,17 @@ impl WorkspaceSelector<'_> {
             Some(kind) => kind == PathKind::Workspace,
             None => path.starts_with(self.project_dir),
         }
+    }
+
+    fn is_git_index_stale(&self) -> bool {
+        let Some(index_time) = self.here.project.as_deref().and_then(git::index_time) else {
+            return false;
+        };
+        self.scan.ids().map(|id| &self.scan[id]).any(|entry| {
+            git::hides_change(&Stamp::of(&entry.metadata), index_time)
+                && !entry.metadata.is_dir()
+                && self.scan.policy.tracked().contains(&entry.path)
+        })
     }
 
     /// The real path of the home directory, if it is in the workspace.
@@ -365,6 +382,24 @@ impl WorkspaceSelector<'_> {
         roots
     }
 
+    /// Shows the directories of `JobWorkspace::temporary` with their symlinks, and returns them.
+    fn temporary_directories(&mut self) -> Vec<UserPath> {
+        let named = &self.files.command.temporary.directories;
+        if named.is_empty() || self.is_live() {
+            return Vec::new();
+        }
+
+        let aliases = self.kinds.aliases().map(|(typed, _)| typed);
+        for alias in aliases.filter(|alias| is_in_tmp(alias)) {
+            let _ = self.scan.follow(alias);
+        }
+        let real = named.iter().filter(|tmp| {
+            let found = self.scan.follow(tmp);
+            found.is_ok_and(|id| self.scan[id].path == **tmp)
+        });
+        real.map(|tmp| UserPath::from(*tmp)).collect()
+    }
+
     fn finish(
         mut self,
         roots: &[(PathBuf, PathBuf)],
@@ -373,6 +408,7 @@ impl WorkspaceSelector<'_> {
         placed: &[&LocalInput],
     ) -> Result<Selection, Failure> {
         let here = self.here;
+        let temporary = self.temporary_directories();
         let roots = roots.iter().map(|(path, real)| WorkspaceRoot {
             path: path.clone().into(),
             real: real.clone().into(),
@@ -404,6 +440,7 @@ impl WorkspaceSelector<'_> {
             hidden: hidden.map(UserPath::from).collect(),
             environments: Vec::new(),
             inputs: Vec::new(),
+            temporary,
             origin,
         };
         if self.mode.delivery != Delivery::Mount {

@@ -46,7 +46,7 @@ impl ResultUrl {
         let url = &self.prefix;
         let request =
             transfers_of(job, None)?.request(connection, "check", &[url], &["check", url])?;
-        super::run(connection, notes, request, &format!("write to {url}")).map(drop)
+        super::run_for_output(connection, notes, request, &format!("write to {url}")).map(drop)
     }
 
     /// Submits both jobs. With `is_repeatable`, a second call for the same job submits nothing.

@@ -5,7 +5,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use content::Stamp;
 use job::is_repository;
+use wire::EntryTime;
 use wire::path::as_path;
 
 /// Settings without which git would read every file, because inodes and owners differ on a worker.
@@ -44,6 +46,23 @@ fn run(top: &Path, arguments: &[&str]) -> Option<Vec<u8>> {
 pub(crate) fn head(top: &Path) -> Option<String> {
     let line = run(top, &["rev-parse", "--verify", "HEAD"])?;
     Some(String::from_utf8(line).ok()?.trim_end().to_owned())
+}
+
+/// The time at which the index of a repository or a worktree was written.
+pub(crate) fn index_time(top: &Path) -> Option<EntryTime> {
+    let link = top.join(".git");
+    let own = match std::fs::read_to_string(&link) {
+        Ok(text) => top.join(text.strip_prefix("gitdir: ")?.trim_end()),
+        Err(_) => link,
+    };
+    Some(Stamp::of(&own.join("index").metadata().ok()?).modified)
+}
+
+/// True if git could miss a change of this file with `SETTINGS`, which make it compare only the size
+/// and the second of the modification time.
+pub(crate) fn hides_change(file: &Stamp, index_time: EntryTime) -> bool {
+    file.modified.s <= index_time.s
+        && (index_time.s, index_time.ns) < (file.changed.s, file.changed.ns)
 }
 
 /// The absolute paths of a repository's tracked files, sorted by their bytes.

@@ -70,6 +70,7 @@ impl PathKinds {
         for (path, rule) in &rules.paths {
             match rule {
                 Rule::Shared => kinds.set_tree(path, PathKind::Shared),
+                Rule::Writable => kinds.set_tree(path, PathKind::InPlace),
                 Rule::Send | Rule::Ask => kinds.set_tree(path, PathKind::Workspace),
                 // Only a directory of the worker is masked.
                 Rule::Hide if kinds.has_shared_below(path) => {
@@ -77,6 +78,9 @@ impl PathKinds {
                 }
                 Rule::Hide => {}
             }
+        }
+        for path in &sharing.named {
+            kinds.set_tree(path, PathKind::InPlace);
         }
         kinds
     }

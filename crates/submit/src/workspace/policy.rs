@@ -77,8 +77,8 @@ pub(crate) struct Grants {
     pub software: Vec<Text>,
     /// The paths that `--input` names explicitly.
     pub inputs: Vec<Text>,
-    /// The targets of the symlinks that `--input` names explicitly. A symlink never reveals a
-    /// hidden or private file.
+    /// The targets of the symlinks that `--input` names explicitly, and the directories in `/tmp`
+    /// that the command names. They never reveal a hidden or private file.
     #[serde(default)]
     pub linked: Vec<Text>,
     /// True if the project has a `.zgignore`, whose paths may be in git's objects.
@@ -210,7 +210,13 @@ impl UploadPolicy {
             policy.at(path.as_path()).is_root = true;
         }
         for (path, rule) in &rules.paths {
-            policy.at(path).chosen = Some(*rule);
+            // Nothing of either is uploaded.
+            let rule = if *rule == Rule::Writable {
+                Rule::Shared
+            } else {
+                *rule
+            };
+            policy.at(path).chosen = Some(rule);
         }
 
         for path in own_directories() {

@@ -66,6 +66,11 @@ impl ProtectedPaths {
             .is_some_and(is_dot_file)
     }
 
+    /// True for a path in a temporary directory, and outside the home.
+    pub(crate) fn is_scratch(&self, path: &Path) -> bool {
+        job::is_in_tmp(path) && !self.home.iter().any(|home| path.starts_with(home))
+    }
+
     fn is_software(&self, path: &Path) -> bool {
         let is_listed = |path: &Path| self.software.iter().any(|it| it == path);
         let is_installation = |directory: &Path| {

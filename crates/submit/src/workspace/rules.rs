@@ -13,6 +13,9 @@ use client::cluster::known::KnownClusters;
 use client::report::Failure;
 use wire::path::as_path;
 
+/// Stands for the path in the rule that allows copy mode.
+const COPIES: &str = "--copy";
+
 /// How a workspace file is handled when a program uses it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
@@ -21,10 +24,18 @@ pub enum Rule {
     Hide,
     /// The worker uses its own file system at this path.
     Shared,
+    /// Like `Shared` for a directory that differs between the workers, and that only some may have.
+    Writable,
 }
 
 impl Rule {
-    const ALL: [Self; 4] = [Self::Send, Self::Ask, Self::Hide, Self::Shared];
+    const ALL: [Self; 5] = [
+        Self::Send,
+        Self::Ask,
+        Self::Hide,
+        Self::Shared,
+        Self::Writable,
+    ];
 
     pub fn word(self) -> &'static str {
         match self {
@@ -32,6 +43,7 @@ impl Rule {
             Self::Ask => "ask",
             Self::Hide => "hide",
             Self::Shared => "shared",
+            Self::Writable => "writable",
         }
     }
 }
@@ -71,6 +83,8 @@ pub struct UserRules {
     /// The rules for environment variables that look secret, keyed by name. A name may have `*` at
     /// one end. The file has it after a `$`, in place of a path.
     pub variables: BTreeMap<String, Rule>,
+    /// True if jobs may run in copy mode without `--copy`. The file has a rule for `COPIES`.
+    pub allows_copies: bool,
     /// The file that stores the rules, or `None` if the user has no home directory.
     file: Option<PathBuf>,
 }
@@ -93,7 +107,7 @@ impl UserRules {
         };
         let rules = parse(&text).map_err(|line| {
             Failure::usage(format!("{}:{line} is not a rule", file.display()))
-                .hint("Write send, ask, hide or shared, and an absolute path")
+                .hint("Write send, ask, hide, shared or writable, and an absolute path")
         })?;
 
         let mut loaded = Self::default();
@@ -103,6 +117,7 @@ impl UserRules {
                 None => loaded.paths.insert(path.into(), rule),
             };
         }
+        loaded.allows_copies = loaded.paths.remove(Path::new(COPIES)) == Some(Rule::Send);
         loaded.file = Some(file);
         Ok(loaded)
     }
@@ -121,7 +136,9 @@ impl UserRules {
     pub fn listed(&self) -> impl Iterator<Item = (Rule, PathBuf)> {
         let paths = self.paths.iter().map(|(path, rule)| (*rule, path.clone()));
         let variables = self.variables.iter();
-        paths.chain(variables.map(|(name, rule)| (*rule, format!("${name}").into())))
+        let variables = variables.map(|(name, rule)| (*rule, format!("${name}").into()));
+        let copies = self.allows_copies.then(|| (Rule::Send, COPIES.into()));
+        paths.chain(variables).chain(copies)
     }
 
     pub fn save(&self) -> Result<(), Failure> {

@@ -28,6 +28,9 @@ use super::rules::Rule;
 use super::software::is_apart_from_environment;
 use crate::tree::FileSet;
 
+/// The file that marks its directory as a cache.
+pub(crate) const CACHE_TAG: &str = "CACHEDIR.TAG";
+
 /// Maximum size of a small file, in bytes.
 pub(crate) const SMALL_SIZE_MAX: u64 = 1 << 20;
 /// Maximum number of directories that are read ahead together.
@@ -411,6 +414,11 @@ impl<'a> Scan<'a> {
         Some(children)
     }
 
+    /// Keeps an entry and everything below it out of the workspace.
+    pub(crate) fn leave_out(&mut self, id: EntryId) {
+        self.entries[id.0].is_hidden = true;
+    }
+
     pub(crate) fn mark_changed(&mut self, file: EntryId) {
         self.entries[file.0].has_changed = true;
     }
@@ -494,7 +502,7 @@ impl LocalEntry {
     }
 
     /// True for a directory that `Scan::store_all` enters.
-    fn is_stored_with_parent(&self) -> bool {
+    pub(crate) fn is_stored_with_parent(&self) -> bool {
         self.verdict.rule != Rule::Ask && !is_apart_from_environment(&self.path)
     }
 

@@ -9,7 +9,7 @@ use client::Connection;
 use client::escape::printable;
 use client::report::Failure;
 use job::can_be_covered;
-use node::file_systems::{MountTable, top_directories};
+use node::file_systems::{MountTable, empty_top_directories, top_directories};
 use wire::file_systems::{FileSystems, Machine, SharedDirectories};
 use wire::limit::MOUNTS_MAX;
 use wire::path::{as_path, is_within};
@@ -27,6 +27,10 @@ pub struct Sharing {
     pub with_other_user: Vec<PathBuf>,
     /// The workers' network mount points at which this computer has nothing, or an empty directory.
     pub of_workers: Vec<PathBuf>,
+    /// The directories of workers that the options of one job name. They win over all rules.
+    pub named: Vec<PathBuf>,
+    /// The network mount points that any worker has.
+    pub network_mounts: Vec<PathBuf>,
     /// True if all known workers run on this computer.
     pub is_only_this_computer: bool,
     /// True if there are known workers or allocators, and none can mount a workspace.
@@ -43,6 +47,7 @@ impl Sharing {
         let home = std::env::var_os("HOME").and_then(|home| Path::new(&home).canonicalize().ok());
         let top = top_directories(&table).into_iter();
         let top = top.filter(|it| it.is_directory).map(|it| it.real);
+        let top = top.chain(empty_top_directories(&table));
 
         let directories = home.into_iter().filter(|it| can_be_covered(it)).chain(top);
         let query = FindShared {
@@ -65,6 +70,7 @@ impl Sharing {
         let fix = found.mount_fix.as_ref();
         let mut sharing = Self {
             of_workers: coverable(&found.of_workers),
+            network_mounts: coverable(&found.network_mounts),
             is_only_this_computer: found.is_only_this_computer,
             cannot_mount: found.cannot_mount,
             mount_fix: fix.map(|fix| printable(fix.as_bytes())),

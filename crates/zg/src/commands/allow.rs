@@ -25,13 +25,14 @@ Examples:
   zg allow ~/data
   zg allow --hide ~/Documents
   zg allow --shared /scratch
+  zg allow --writable /scratch
   zg allow --remove ~/data
   zg allow --env HF_TOKEN
   zg allow --env '*' --hide";
 
 /// Allow jobs to read a local path or a variable, or list the upload rules
 ///
-/// A chunk uses the worker's system directories, such as /usr and /etc. It reads and writes in place
+/// A chunk reads the worker's system directories, such as /usr and /etc. It reads and writes in place
 /// the directories that all workers share with this computer, which are detected. Every other path
 /// is yours: project files and software are uploaded when the chunk reads them, you are asked before
 /// any other file is uploaded, and known credentials are hidden.
@@ -63,8 +64,14 @@ pub struct AllowCommand {
     /// a Unix user that an operator has set for your account.
     #[arg(long, group = "rule", requires = "paths")]
     shared: bool,
-    /// Remove the rules for these paths
-    #[arg(long, group = "rule", requires = "paths")]
+    /// Let jobs write to these directories of the workers, where the files then stay
+    #[arg(long, group = "rule", requires = "paths", conflicts_with = "env")]
+    writable: bool,
+    /// Let jobs run in copy mode if no worker can mount your files
+    #[arg(long, conflicts_with_all = ["paths", "all"])]
+    copy: bool,
+    /// Remove the rules for these paths, or the rule of --copy
+    #[arg(long, group = "rule")]
     remove: bool,
     /// Also list the default rules
     #[arg(long, conflicts_with = "paths")]
@@ -75,7 +82,12 @@ impl AllowCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let mut connection = context.connect()?;
         let mut rules = UserRules::of_cluster(&connection.cluster().dir)?;
-        if self.paths.is_empty() {
+        if self.copy {
+            rules.allows_copies = !self.remove;
+            rules.save()?;
+        } else if self.paths.is_empty() && self.remove {
+            return Err(Failure::usage("--remove needs a path").hint("See: zg allow"));
+        } else if self.paths.is_empty() {
             let detected = detected_directories(&mut connection, &context.output);
             print_rules(&context.output, &rules, &detected, self.all);
             return Ok(0);
@@ -86,7 +98,7 @@ impl AllowCommand {
                 self.apply_to_variable(&mut rules, &name.to_string_lossy())?;
             }
             consent::save(&mut connection, &rules)?;
-        } else {
+        } else if !self.copy {
             for path in &self.paths {
                 self.apply(&mut rules, path, &context.output)?;
             }
@@ -140,10 +152,17 @@ impl AllowCommand {
                 output.note(&format!("zg: {} does not exist yet", quoted(&new)));
                 new
             }
+            // Only the workers need to have it.
+            (Err(_), None) if self.writable && typed.is_absolute() => without_dots(typed),
             (Err(error), None) => return Err(Failure::unreadable(typed, &error)),
         };
         if self.shared && !(real.is_dir() && can_be_covered(&real)) {
             let message = format!("{} cannot be shared", quoted(&real));
+            return Err(Failure::usage(message).hint("Name a directory outside the system"));
+        }
+
+        if self.writable && !can_be_covered(&real) {
+            let message = format!("{} cannot be made writable", quoted(&real));
             return Err(Failure::usage(message).hint("Name a directory outside the system"));
         }
 
@@ -156,6 +175,7 @@ impl AllowCommand {
             Self { ask: true, .. } => Rule::Ask,
             Self { hide: true, .. } => Rule::Hide,
             Self { shared: true, .. } => Rule::Shared,
+            Self { writable: true, .. } => Rule::Writable,
             _ => Rule::Send,
         }
     }

@@ -81,7 +81,9 @@ impl Core {
             return refuse(ErrorCode::InvalidRequest, "only masters encrypt variables");
         }
 
-        if submit.spec.redundancy.is_some() && job::shares_paths(&submit.spec) {
+        if submit.spec.redundancy.is_some()
+            && (job::shares_paths(&submit.spec) || job::may_write_in_place(&submit.spec))
+        {
             let detail = "the runs of --redundancy would write to the same paths at once: leave \
                           out --cwd, --stdout and --stderr";
             return refuse(ErrorCode::InvalidRequest, detail);
@@ -335,6 +337,8 @@ impl Core {
             | JobStep::BeginAt(_)
             | JobStep::SetUrgent(_)
             | JobStep::AllowOtherMachines
+            | JobStep::SetKept(_)
+            | JobStep::MarkDownloaded
             | JobStep::SetTimeLimit(_) => PROPOSE,
         }
     }

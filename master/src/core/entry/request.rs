@@ -372,6 +372,9 @@ pub struct Expiry {
     /// Deletes unused files of this total size in bytes, whatever their age.
     #[bilrost(5)]
     pub free_bytes: u64,
+    /// Spares the jobs with result files that their owners have never downloaded.
+    #[bilrost(6)]
+    pub awaits_downloads: bool,
 }
 
 /// Reports why a request is invalid. The text is sent to the client.

@@ -106,6 +106,9 @@ impl Core {
         let mut live = parts.iter().filter(|job| !job.state.is_terminal());
         let is_held = live.clone().next().is_some() && live.all(|job| job.control.is_held);
 
+        let is_kept = parts.iter().any(|job| job.is_kept);
+        let awaits_download = parts.iter().any(|job| job.awaits_download);
+
         JobRecord {
             used,
             control: JobControl {
@@ -120,7 +123,11 @@ impl Core {
             command: format!("{} jobs", graph.num_jobs).into_bytes(),
             stored: (ended.is_some() || self.is_storage_full)
                 .then(|| self.stored_bytes(self.state.jobs_of(graph))),
-            expires_at: ended.map(|at| self.expiry_of(at)),
+            expires_at: ended
+                .filter(|_| !self.stays(is_kept, awaits_download))
+                .map(|at| self.expiry_of(at)),
+            is_kept,
+            awaits_download,
             files_lost: parts.iter().map(|job| job.files_lost).sum(),
             owner: graph.owner,
             num_jobs: Some(graph.num_jobs),
@@ -133,6 +140,7 @@ impl Core {
     }
 
     pub(super) fn job_record(&self, job: &AcceptedJob) -> JobRecord {
+        let awaits_download = job.awaits_download();
         let counts = self.counts(job);
         let runs = self.presence.runs_of(job, job.range());
         // The log records the start time with the first result. Until then, take it from
@@ -173,7 +181,12 @@ impl Core {
             files_lost: files_lost as u64,
             stored: (!job.is_live() || self.is_storage_full).then(|| self.stored_bytes([job])),
             is_storage_full: self.is_storage_full,
-            expires_at: job.finished_at.map(|at| self.expiry_of(at)),
+            expires_at: job
+                .finished_at
+                .filter(|_| !self.stays(job.is_kept, awaits_download))
+                .map(|at| self.expiry_of(at)),
+            is_kept: job.is_kept,
+            awaits_download,
             owner: job.owner,
             control: job.control,
             blocked: job.count_open(&job.dependencies.blocked()),
@@ -219,10 +232,15 @@ impl Core {
         files.map(TrackedFile::size).fold(0, u64::saturating_add)
     }
 
+    /// True if such a job does not expire.
+    fn stays(&self, is_kept: bool, awaits_download: bool) -> bool {
+        is_kept || awaits_download && self.config.retention.awaits_downloads()
+    }
+
     /// The time at which a job that has ended at `ended_at` expires.
     fn expiry_of(&self, ended_at: WallTime) -> WallTime {
         let leaps = &self.state.leaps;
-        let kept_us = self.config.retention.jobs_s.as_micros() as u64;
+        let kept_us = self.config.retention.jobs().as_micros() as u64;
         leaps.stamp(leaps.counted(ended_at).saturating_add(kept_us))
     }
 
@@ -230,7 +248,7 @@ impl Core {
     pub(super) fn counts(&self, job: &AcceptedJob) -> ChunkCounts {
         let mut counts = job.counts();
         let running = |job: &AcceptedJob| {
-            if job.settings.is_leased {
+            if job.leases_only_runs() {
                 return self.presence.runs_of(job, job.range()).len() as u64;
             }
             // Heartbeats may be slightly stale. If a reported chunk has ended, assume that the next

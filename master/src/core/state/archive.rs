@@ -125,6 +125,8 @@ impl AcceptedJob {
 
     /// Replaces the records of a segment with a reference to its file.
     pub(super) fn archive(&mut self, range: ChunkRange, file: FileId) {
+        self.has_archived_only_logs =
+            self.settings.is_after_0_3 && !self.may_have_archived_files() && !self.has_files(range);
         self.results.remove(range);
         self.canceled.remove(range);
         self.lost.remove(range);

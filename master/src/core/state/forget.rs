@@ -7,13 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::{AccountId, DecodeError, JobId};
+use wire::{AccountId, ChunkRange, DecodeError, JobId};
 
 use super::super::entry::Expiry;
 use super::consistency::require;
 use super::outcome::Changed;
 use super::timed_job::TimedJob;
-use super::{RequestOutcome, State};
+use super::{AcceptedJob, RequestOutcome, State};
 
 /// Maximum number of uuids that are remembered. They take about 3 MB in a snapshot.
 const FORGOTTEN_MAX: usize = 200_000;
@@ -105,6 +105,29 @@ impl DeletedJobs {
     }
 }
 
+impl AcceptedJob {
+    /// True if the job has ended with result files that may exist nowhere else.
+    pub fn awaits_download(&self) -> bool {
+        // A transfer only copies files that a store has.
+        let is_only_copy = !self.is_downloaded && !self.settings.is_transfer();
+        let mut in_memory = self.results.ranges();
+        !self.is_live()
+            && is_only_copy
+            && (self.may_have_archived_files() || in_memory.any(|range| self.has_files(range)))
+    }
+
+    pub(super) fn may_have_archived_files(&self) -> bool {
+        !self.segments.is_empty() && !self.has_archived_only_logs
+    }
+
+    /// True if a result in this range is in memory, and has files.
+    pub(super) fn has_files(&self, range: ChunkRange) -> bool {
+        let results = self.results.read(range).into_iter();
+        let mut bundles = results.filter_map(|accepted| accepted.result.bundle);
+        bundles.any(|bundle| bundle.has_outputs())
+    }
+}
+
 impl State {
     /// Deletes an ended job. Its files are deleted later, unless something else references them.
     pub(super) fn forget(&mut self, id: JobId) -> Changed {
@@ -169,19 +192,49 @@ impl State {
         Ok(changed)
     }
 
-    /// Deletes old jobs and condemns unused files.
-    pub(super) fn expire(&mut self, expiry: Expiry) -> Changed {
+    /// If this ended job has written all results of another job to a store, they count as
+    /// downloaded.
+    pub(super) fn note_written(&mut self, put: JobId) {
+        let put = &self.jobs[&put];
+        let counts = put.counts();
+        let written = match (put.settings.transfer_verb(), &put.settings.after[..]) {
+            (Some(b"put"), [after]) if counts.finished == counts.total() => after.job,
+            _ => return,
+        };
+        if let Some(job) = self.jobs.get_mut(&written) {
+            job.is_downloaded = true;
+        }
+    }
+
+    /// The jobs that `expiry` deletes, the oldest first. A job stays with the others of its graph.
+    pub(crate) fn expired_jobs(&self, expiry: Expiry) -> impl Iterator<Item = JobId> {
         let used: BTreeSet<JobId> = self
             .jobs_live
             .iter()
             .flat_map(|job| self.jobs[job].settings.uses.clone())
             .collect();
-        let old = self
-            .jobs_ended
-            .iter()
-            .take_while(|ended| ended.at <= expiry.jobs_before);
-        let old =
-            old.filter(|TimedJob { job, .. }| !used.contains(job) && !self.jobs[job].is_hidden);
+        let stays = move |job: &AcceptedJob| {
+            job.is_kept || expiry.awaits_downloads && job.awaits_download()
+        };
+        let mut staying_graphs = BTreeMap::new();
+
+        let ended = self.jobs_ended.iter();
+        let old = ended.take_while(move |ended| ended.at <= expiry.jobs_before);
+        old.map(|ended| ended.job).filter(move |id| {
+            let job = &self.jobs[id];
+            let is_staying = match self.graph_of(job) {
+                Some(graph) => *staying_graphs
+                    .entry(graph.number)
+                    .or_insert_with(|| self.jobs_of(graph).any(stays)),
+                None => stays(job),
+            };
+            !is_staying && !used.contains(id) && !job.is_hidden
+        })
+    }
+
+    /// Deletes old jobs and condemns unused files.
+    pub(super) fn expire(&mut self, expiry: Expiry) -> Changed {
+        let old = self.expired_jobs(expiry);
 
         let mut files = 0;
         let is_little = |job: &JobId| {
@@ -191,7 +244,6 @@ impl State {
         };
         let old: Vec<JobId> = old
             .take(EXPIRED_AT_ONCE_MAX)
-            .map(|ended| ended.job)
             .take_while(is_little)
             .collect();
 

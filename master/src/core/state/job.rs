@@ -187,6 +187,16 @@ pub struct AcceptedJob {
     /// The inputs that are kept from the end of the job until it is deleted.
     #[bilrost(tag(50), encoding(packed))]
     pub code: BTreeSet<FileId>,
+    /// True if the job is exempt from expiry.
+    #[bilrost(51)]
+    pub is_kept: bool,
+    /// True once the job's owner has downloaded all its result files.
+    #[bilrost(52)]
+    pub is_downloaded: bool,
+    /// True if results have been archived, and none of them has files. It is never set for a job
+    /// that 0.3.0 could hold, so that a downgrade stays possible.
+    #[bilrost(53)]
+    pub has_archived_only_logs: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
@@ -242,6 +252,9 @@ impl AcceptedJob {
             submitted_at,
             started_at: None,
             finished_at: None,
+            is_kept: false,
+            is_downloaded: false,
+            has_archived_only_logs: false,
             frame: submit.frame.to_vec(),
             submit_hash: None,
             has_definition: true,

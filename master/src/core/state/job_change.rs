@@ -1,5 +1,6 @@
 //! Applies the requests by which users change, cancel and share their jobs.
 
+use wire::change::JobStep;
 use wire::change::Sharing;
 use wire::event::LogEvent;
 use wire::{Audience, JobId};
@@ -23,6 +24,13 @@ impl State {
             .jobs
             .get_mut(&id)
             .ok_or(RequestOutcome::UnknownJob { job: id })?;
+        if let JobStep::SetKept(is_kept) = change.step {
+            return Ok(std::mem::replace(&mut job.is_kept, is_kept) != is_kept);
+        }
+        if change.step == JobStep::MarkDownloaded {
+            return Ok(!job.is_live() && !std::mem::replace(&mut job.is_downloaded, true));
+        }
+
         let before = job.control;
         let is_live = job.is_live();
         change.step.apply(&mut job.control);

@@ -70,11 +70,12 @@ impl State {
 
     /// Releases the resources that only live jobs need, if the job has ended.
     fn end_job(&mut self, job: JobId) {
-        let known = &self.jobs[&job];
-        if known.is_live() || !self.jobs_live.remove(&job) {
+        if self.jobs[&job].is_live() || !self.jobs_live.remove(&job) {
             return;
         }
 
+        self.note_written(job);
+        let known = &self.jobs[&job];
         self.jobs_ended.insert(TimedJob::new(known.ended_at(), job));
         self.tallies.end(known);
         self.meter.close(known);

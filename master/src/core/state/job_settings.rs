@@ -46,6 +46,10 @@ pub struct JobSettings {
     pub has_host_options: bool,
     /// See `job::is_leased`.
     pub is_leased: bool,
+    /// True if the job has a field that 0.3.0 lacks, and that nearly all later jobs have.
+    pub is_after_0_3: bool,
+    /// See `job::has_short_lease`.
+    pub has_short_lease: bool,
     /// True if the job is leased because of `job::forbids_overlap`.
     pub forbids_overlap: bool,
     /// See `job::has_chunk_ids`.
@@ -128,6 +132,8 @@ impl JobSettings {
             has_host_options: job::has_host_options(spec),
             is_leased: job::is_leased(spec, additions),
             forbids_overlap: job::is_leased(spec, additions) && job::forbids_overlap(spec),
+            is_after_0_3: spec.command.encrypted.is_some() || spec.host.writable.is_some(),
+            has_short_lease: job::is_leased(spec, additions) && job::has_short_lease(spec),
             has_chunk_ids: job::has_chunk_ids(spec),
             needs_own_workers: job::needs_own_workers(spec),
             after: spec.start.after.clone(),

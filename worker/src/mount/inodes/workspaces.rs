@@ -245,6 +245,10 @@ impl WorkspaceInodes {
             Found::Unlisted if self.may_ask(&path) && name.len() <= NAME_SIZE_MAX => {
                 Err(Lookup::Unknown)
             }
+            Found::Absent if self.may_ask(&path) => {
+                self.mounted.note_absent(path.join(as_path(name)));
+                Err(Lookup::Absent)
+            }
             Found::Unlisted | Found::Absent => Err(Lookup::Absent),
             Found::Hidden => {
                 self.mounted.note_hidden(path.join(as_path(name)));

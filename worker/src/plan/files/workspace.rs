@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use job::TMP_DIRECTORIES;
 use job::{can_be_covered, is_in_tmp};
 use sandbox::{MACHINE, Mount, Source, WorkspaceAreas};
 use wire::job::WORK_DIRECTORY;
@@ -49,20 +50,33 @@ impl Layout for Mounted {
     fn areas(&self, planner: &Planner<'_>) -> Option<WorkspaceAreas> {
         let workspace = planner.spec.project.workspace.as_ref()?;
         Some(WorkspaceAreas {
-            roots: workspace
-                .roots
-                .iter()
-                .map(|root| root.path.to_path_buf())
+            roots: listed_roots(workspace)
+                .into_iter()
+                .map(|(path, _)| path.to_owned())
                 .collect(),
             ..areas_of(planner, workspace)
         })
     }
 }
 
-/// The roots of a workspace, each with its real path.
+/// The roots of a workspace, each with its real path. A temporary directory stands for the roots in
+/// it, so that programs can remove those.
 fn listed_roots(workspace: &JobWorkspace) -> Vec<(&Path, &Path)> {
-    let roots = workspace.roots.iter();
-    roots.map(|root| (&*root.path, &*root.real)).collect()
+    let temporary = temporary_directories(workspace);
+    let roots = workspace
+        .roots
+        .iter()
+        .map(|root| (&*root.path, &*root.real));
+    let apart = roots.filter(|(path, _)| !temporary.clone().any(|tmp| path.starts_with(tmp)));
+    apart
+        .chain(temporary.clone().map(|tmp| (tmp, tmp)))
+        .collect()
+}
+
+/// See `JobWorkspace::temporary`. Anybody can write a job, so other paths are ignored.
+fn temporary_directories(workspace: &JobWorkspace) -> impl Iterator<Item = &Path> + Clone {
+    let known = TMP_DIRECTORIES.map(Path::new).into_iter();
+    known.filter(|tmp| workspace.temporary.iter().any(|path| path == *tmp))
 }
 
 /// The paths at which programs see the workspace, each with its real path.
@@ -70,10 +84,7 @@ fn roots<'a>(planner: &Planner<'a>, workspace: &'a JobWorkspace) -> Vec<(&'a Pat
     let mut roots = listed_roots(workspace);
 
     // Java reads the user database instead of `$HOME`.
-    let listed = match &planner.chunk.user {
-        Some(user) => user.listed_home(),
-        None => planner.host.listed_home.as_deref(),
-    };
+    let listed = planner.listed_home();
     let home = workspace
         .home()
         .filter(|home| workspace.root_of(home).is_some());

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use client::escape::quoted;
 use client::quantity::size_text;
-use client::report::Failure;
+use client::report::{Failure, listed};
 use job::can_be_covered;
 use wire::job::LayerKind;
 use wire::path::UserPath;
@@ -16,7 +16,11 @@ use crate::local::LocalInput;
 use crate::workspace::kinds::PathKind;
 use crate::workspace::parts::divide;
 use crate::workspace::rules::Rule;
+use crate::workspace::scan::{CACHE_TAG, EntryId};
 use crate::workspace::software::is_environment;
+
+/// Maximum number of entries among which caches are searched. A larger project needs consent.
+const SEARCHED_MAX: usize = 200_000;
 
 /// Beyond this number of roots, the root of the home stands for the directories in it.
 const ROOTS_IN_HOME_MAX: usize = 64;
@@ -173,6 +177,7 @@ impl WorkspaceSelector<'_> {
             return Ok(());
         };
 
+        self.leave_out_caches(project);
         let parts = divide(
             &mut self.scan,
             project,
@@ -205,6 +210,55 @@ impl WorkspaceSelector<'_> {
             self.scan.store_all(top, layer);
         }
         Ok(())
+    }
+
+    /// Leaves the trees with a `CACHEDIR.TAG` out of the copy, unless the job names a path in them.
+    fn leave_out_caches(&mut self, project: EntryId) {
+        let files = self.files;
+        let inputs = files
+            .job
+            .inputs
+            .local
+            .iter()
+            .map(|input| self.here.absolute(&input.path));
+        let of_command = files.command.named.iter().chain(&files.command.programs);
+        let mut named = BTreeSet::from_iter(inputs);
+        named.extend(of_command.chain(&files.chunks.sources).cloned());
+
+        let mut names = Vec::new();
+        let mut open = vec![project];
+        let mut count = 0;
+        while let Some(directory) = open.pop().filter(|_| count < SEARCHED_MAX) {
+            for id in self.scan.children(directory).unwrap_or_default() {
+                count += 1;
+                let entry = &self.scan[id];
+                let path = &entry.path;
+                if !entry.metadata.is_dir() || entry.is_unvisited || !entry.is_stored_with_parent()
+                {
+                    continue;
+                }
+                if entry.verdict.is_software || entry.is_hidden || path.ends_with(".git") {
+                    continue;
+                }
+
+                let first_named = named.range(path.clone()..).next();
+                let is_named = first_named.is_some_and(|named| named.starts_with(path));
+                if is_named || self.here.path.starts_with(path) || !path.join(CACHE_TAG).exists() {
+                    open.push(id);
+                } else {
+                    names.push(self.here.shown(path));
+                    self.scan.leave_out(id);
+                }
+            }
+        }
+
+        if !names.is_empty() {
+            names.sort();
+            let names = listed(names);
+            self.selection.notes.push(format!(
+                "the copy leaves out caches: {names}. To copy one, add it to --input"
+            ));
+        }
     }
 
     fn too_large(&self, largest: &Path) -> Failure {

@@ -189,7 +189,9 @@ impl LivePolicy {
         }
         match verdict.rule {
             Rule::Send => Ok(()),
-            Rule::Ask | Rule::Hide | Rule::Shared => Err(self.ask(path, verdict, false)),
+            Rule::Ask | Rule::Hide | Rule::Shared | Rule::Writable => {
+                Err(self.ask(path, verdict, false))
+            }
         }
     }
 
@@ -255,7 +257,9 @@ impl LivePolicy {
         match verdict.rule {
             Rule::Send if is_in_project || user_rule == Some(Rule::Send) => None,
             Rule::Ask if is_in_project => Some(WriteRefusal::Private(verdict)),
-            Rule::Send | Rule::Ask | Rule::Hide | Rule::Shared => Some(WriteRefusal::NotAllowed),
+            Rule::Send | Rule::Ask | Rule::Hide | Rule::Shared | Rule::Writable => {
+                Some(WriteRefusal::NotAllowed)
+            }
         }
     }
 

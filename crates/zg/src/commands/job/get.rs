@@ -78,8 +78,7 @@ impl GetCommand {
 pub struct GetOptions {
     /// Put the files of all chunks into one directory, instead of one directory per chunk
     ///
-    /// Nothing is written if two chunks have different files with the same name, or if a local file
-    /// cannot be replaced.
+    /// If chunks have different files of one name, these go to .zg/conflicts, and the exit code is 1.
     #[arg(long)]
     pub merge: bool,
     /// Replace or delete local files even if you have changed them, and do not ask before changing

@@ -170,7 +170,11 @@ fn option_line<'a>((name, value): (&'a String, &Value)) -> Option<(&'a str, Stri
             "name" | "command" | "array" | "cpus" | "mem" | "priority" | "after" | "urgent" | "tag",
             _,
         )
-        | ("places" | "uses" | "result_names" | "withholds_stdin" | "slurm" | "stack_limit", _) => {
+        | (
+            "places" | "uses" | "result_names" | "withholds_stdin" | "slurm" | "stack_limit"
+            | "writable",
+            _,
+        ) => {
             return None;
         }
         ("env", Value::Object(variables)) => environment_text(variables),
@@ -298,7 +302,7 @@ fn record_lines<'a>(output: &Output, job: &JobRecord) -> Vec<(&'a str, String)> 
         ("submitted", Some(local_time(job.submitted_at))),
         ("started", job.started_at.map(local_time)),
         ("finished", job.finished_at.map(local_time)),
-        ("expires", job.expires_at.map(local_time)),
+        ("expires", expiry(job)),
         (
             "stored",
             job.stored.filter(|bytes| *bytes > 0).map(size_text),
@@ -320,4 +324,13 @@ fn record_lines<'a>(output: &Output, job: &JobRecord) -> Vec<(&'a str, String)> 
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?)))
         .collect()
+}
+
+fn expiry(job: &JobRecord) -> Option<String> {
+    match job.expires_at {
+        Some(at) => Some(local_time(at)),
+        None if job.is_kept => Some("never, because the job is kept".into()),
+        None if job.awaits_download => Some("not before you have downloaded its files".into()),
+        None => None,
+    }
 }

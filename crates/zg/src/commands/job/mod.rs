@@ -7,6 +7,7 @@ pub mod explain;
 pub mod get;
 mod hold;
 mod info;
+mod keep;
 pub mod list;
 pub mod logs;
 pub mod ls;
@@ -39,6 +40,7 @@ pub enum JobCommand {
     Requeue(requeue::RequeueCommand),
     Hold(hold::HoldCommand),
     Release(release::ReleaseCommand),
+    Keep(keep::KeepCommand),
     Set(set::SetCommand),
     Timeline(timeline::TimelineCommand),
     Table(table::TableCommand),
@@ -66,6 +68,7 @@ impl JobCommand {
             Self::Requeue(command) => command.execute(context),
             Self::Hold(command) => command.execute(context),
             Self::Release(command) => command.execute(context),
+            Self::Keep(command) => command.execute(context),
             Self::Set(command) => command.execute(context),
             Self::Timeline(command) => command.execute(context),
             Self::Table(command) => command.execute(context),

@@ -15,6 +15,9 @@ use super::{AcceptedJob, ChunkHolder, JobChanges};
 /// this number.
 pub const AGE_DIVISOR: u32 = 10;
 
+/// Minimum silence after which a run with a short lease is abandoned. The lease is a part of it.
+const SHORT_WAIT_MS: u64 = 20_000;
+
 /// The run that holds a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Holder {
@@ -53,6 +56,11 @@ impl AcceptedJob {
             && self.open.contains(chunk)
             && self.tries.of(chunk).attempt == attempt
             && !self.holders.contains_key(&chunk)
+    }
+
+    /// True if each holder of an open chunk runs it, or is about to.
+    pub fn leases_only_runs(&self) -> bool {
+        self.settings.is_leased && (!self.settings.has_short_lease || self.has_members())
     }
 
     pub(super) fn held_chunks(&self) -> impl Iterator<Item = u32> {
@@ -109,15 +117,27 @@ impl AcceptedJob {
     /// True if the holder is abandoned after a silence of `silence_ms` that ends at `now`. The
     /// silence has already lasted for the grace period.
     pub fn is_overdue(&self, chunk: u32, holder: &Holder, silence_ms: u64, now: WallTime) -> bool {
+        let by_age = |started_at: WallTime| {
+            let since_start_ms = now.0.saturating_sub(started_at.0) / 1_000;
+            since_start_ms.saturating_sub(silence_ms) / u64::from(AGE_DIVISOR)
+        };
         let wait_ms = match self.gangs.get(&chunk).map(|gang| gang.started_at) {
             Some(None) => 0,
-            Some(Some(started_at)) if !self.settings.forbids_overlap => {
-                let since_start_ms = now.0.saturating_sub(started_at.0) / 1_000;
-                since_start_ms.saturating_sub(silence_ms) / u64::from(AGE_DIVISOR)
-            }
+            Some(Some(at)) if self.settings.has_short_lease => by_age(at).max(SHORT_WAIT_MS),
+            Some(Some(at)) if !self.settings.forbids_overlap => by_age(at),
+            None if self.settings.has_short_lease => by_age(holder.since).max(SHORT_WAIT_MS),
             Some(Some(_)) | None => holder.wait_ms,
         };
         wait_ms.min(holder.wait_ms) <= silence_ms
+    }
+
+    /// The silence for which a leased run that is frozen without its lease is never abandoned.
+    pub fn leased_wait_ms(&self, holder: &Holder) -> u64 {
+        if self.settings.has_short_lease {
+            holder.wait_ms.min(SHORT_WAIT_MS)
+        } else {
+            holder.wait_ms
+        }
     }
 
     /// The event that announces the holder of an open chunk.
