@@ -45,7 +45,7 @@ class Target(Cluster):
 
         self.worker_processes = {}
         for number in range(1, WORKERS + 1):
-            machine = self.add_machine(f"worker{number}")
+            machine = self.add_machine(f"worker{number}", shares={"/team": self.laptop})
             move_to_own_disk(machine, "/scratch")
             self.worker_processes[machine] = self.join(machine, WORKER_OPTIONS)
         self.observer = self.login("ann")
@@ -131,6 +131,19 @@ def pause(cluster, role):
     machine.root.ok(f"kill -CONT {node['pid']}")
 
 
+def stall_writer(cluster):
+    """Pauses the worker of the workload `shared` until its chunk has started elsewhere."""
+    host = cluster.laptop.file("/team/host")
+    host.unlink(missing_ok=True)
+    name = until("a chunk writes", lambda: host.exists() and host.read_text().strip())
+    (node,) = (node for node in cluster.observer.nodes("worker") if node["name"] == name)
+    (machine,) = (machine for machine in cluster.workers if machine.name == name)
+
+    machine.root.ok(f"kill -STOP {node['pid']}")
+    yield machine, 30
+    machine.root.ok(f"kill -CONT {node['pid']}")
+
+
 def cut(cluster, role, incoming, outgoing, seconds=12):
     machine = cluster.laptop if role == "laptop" else cluster.choose(role)[0]
     block(machine, incoming, outgoing)
@@ -198,6 +211,7 @@ def passing_faults():
         "cut-worker-from-storage": partial(from_worker, outgoing=STORAGE_PORTS),
         "cut-laptop": partial(cut, role="laptop", incoming="drop", outgoing="drop", seconds=45),
         "lose-packets-laptop": partial(cut, role="laptop", incoming=LOSS, outgoing=LOSS),
+        "stall-writer": stall_writer,
         "kill-file-servers": kill_file_servers,
     }
 

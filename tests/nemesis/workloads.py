@@ -143,4 +143,21 @@ def checkpoint(ann, name):
     return "resumed" if attempts[0] != attempts[-1] else None
 
 
-WORKLOADS = [workspace, pipe, cache, gang, executor, random_output, checkpoint]
+# It runs for longer than the masters wait for a stalled worker.
+WRITER = """hostname > /team/host
+for step in $(seq 100); do echo $ZG_ATTEMPT >> /team/$1; sleep 0.25; done
+"""
+
+
+def shared(ann, name):
+    """Attempts append their numbers to a file in a directory that was detected as shared."""
+    ann.write({"job.sh": WRITER})
+
+    ann.ok(f"zg run --name {name} {SMALL} -- sh job.sh {name}")
+
+    attempts = [int(word) for word in ann.ok(f"cat /team/{name}").split()]
+    assert attempts == sorted(attempts) and attempts.count(attempts[-1]) == 100
+    return "moved" if attempts[0] != attempts[-1] else None
+
+
+WORKLOADS = [workspace, pipe, cache, gang, executor, random_output, checkpoint, shared]

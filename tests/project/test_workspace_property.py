@@ -15,13 +15,15 @@ import pytest
 from lab import KINDS
 
 ROUNDS = int(os.environ.get("WORKSPACE_ROUNDS", 12))
+FIRST_SEED = int(os.environ.get("WORKSPACE_SEED", 1))
+SEEDS = range(FIRST_SEED, FIRST_SEED + ROUNDS)
 HIDDEN_NOTE = r"^zg: files written to hidden paths are not kept: (.*)\. See: .*\n"
 # Relative to the home. The project's `lazy` is too large to be stored with a job.
 PROJECT_TOPS = ["my project/code", "my project/lazy"]
 OUTER_TOPS = ["data", "other", "/data/set", "/scratch/ann"]
 # The worker mounts the laptop's /team.
 SHARED_TOP = Path("/team/set")
-PROGRAM = Path(__file__).with_name("programs") / "wander.py"
+PROGRAMS = Path(__file__).with_name("programs")
 
 
 class Trees:
@@ -118,12 +120,16 @@ def symlink_in_results(ann, seed, path):
     return (results / ".zg/root" / path.relative_to("/")).readlink()
 
 
-@pytest.mark.kinds("rootless", slow=["root"])
-def test_a_finished_chunk_has_done_what_a_local_run_does(start_cluster, kind):
+@pytest.fixture
+def ann(start_cluster, kind):
     cluster = start_cluster(workers=0, **KINDS[kind])
     cluster.join(cluster.add_machine("worker1", shares={"/team": cluster.laptop}))
-    ann = cluster.login("ann")
-    shutil.copy(PROGRAM, ann.directory)
+    return cluster.login("ann")
+
+
+@pytest.mark.kinds("rootless", slow=["root"])
+def test_a_finished_chunk_has_done_what_a_local_run_does(ann, kind):
+    shutil.copy(PROGRAMS / "wander.py", ann.directory)
 
     trees = Trees(ann, [ann.home / top for top in [*PROJECT_TOPS, *OUTER_TOPS, SHARED_TOP]])
     outer_tops = [ann.home / top for top in OUTER_TOPS]
@@ -131,9 +137,8 @@ def test_a_finished_chunk_has_done_what_a_local_run_does(start_cluster, kind):
     if kind == "root":
         outer_tops.append(SHARED_TOP)
 
-    first_seed = int(os.environ.get("WORKSPACE_SEED", 1))
     finished = 0
-    for seed in range(first_seed, first_seed + ROUNDS):
+    for seed in SEEDS:
         chance = random.Random(seed)
         before = {}
         for top in trees.tops:
@@ -151,7 +156,7 @@ def test_a_finished_chunk_has_done_what_a_local_run_does(start_cluster, kind):
         finished += 1
 
         trees.remove(hidden)
-        ann.ok("zg get last . --force")
+        download = ann.run("zg get last . --force")
         remote_files = trees.snapshot()
 
         trees.restore(without(before, hidden))
@@ -165,9 +170,48 @@ def test_a_finished_chunk_has_done_what_a_local_run_does(start_cluster, kind):
 
         # A symlink that `zg get .` refuses to create must still be among the results.
         local_files = without(trees.snapshot(), hidden)
+        assert download.code == 0 or "left out" in download.error, f"seed {seed}: {download}"
         for path, content in local_files.items():
-            if isinstance(content, Path) and remote_files.get(path) != content:
+            if isinstance(content, Path) and remote_files.get(path) != content and download.code:
                 remote_files[path] = symlink_in_results(ann, seed, path)
         assert remote_files == local_files, f"seed {seed}"
 
     assert finished >= ROUNDS // 3
+
+
+@pytest.mark.kinds(ci=["rootless"], slow=["root"])
+def test_an_array_has_left_what_local_runs_leave_wherever_it_writes(ann, kind):
+    shutil.copy(PROGRAMS / "scatter.py", ann.directory)
+    ann.ok("mkdir ~/data; zg allow ~/data")
+    filled = ["code", "../data", "/tmp/old"]
+    # Empty directories are the worker's, unless they are shared. Root's worker shares none.
+    read_only = "/scratch|/team" if kind == "root" else "/scratch"
+    places = [*filled, "/tmp/new", "/team/set", "/scratch/ann"]
+    listing = f"grep -rs '' {' '.join(places)} | sort"
+
+    def reset():
+        ann.ok(f"rm -rf .zg {' '.join(places)}; mkdir {' '.join(filled)}")
+        ann.ok(f"for top in {' '.join(filled)}; do echo old | tee $top/{{old{{1,2,3}},common}}; done")
+
+    codes = []
+    for seed in range(FIRST_SEED, FIRST_SEED + 3 * ROUNDS):
+        chance = random.Random(seed)
+        chunks = chance.randrange(1, 4)
+        chosen = " ".join(chance.sample(places, chance.randrange(1, 4)))
+        command = f"python3 scatter.py {seed} $ZG_CHUNK {chosen}"
+
+        reset()
+        array = f"--array 1-{chunks} --jobs 1 --get . --merge --force"
+        remote = ann.run(f"zg run {array} --shell '{command}'")
+        remote_files = ann.ok(listing)
+        codes.append(remote.code)
+        if remote.code != 0:
+            refusal = f"Read-only file system: '({read_only})|several chunks wrote"
+            assert re.search(refusal, remote.error), f"seed {seed}: {remote}"
+            continue
+
+        reset()
+        ann.ok(f"for ZG_CHUNK in $(seq {chunks}); do {command}; done")
+        assert remote_files == ann.ok(listing), f"seed {seed}: {remote}"
+
+    assert ROUNDS <= codes.count(0) < len(codes)
