@@ -190,7 +190,7 @@ def test_a_write_fails_the_chunk_even_if_the_program_ignores_the_error(ann, work
         ann.fails("zg run --cache --input /data/d -- touch /data/d/new", "Read-only file system")
     assert worker.ok(state) == before
 
-    ann.ok(f"zg run --shell 'echo 2 > {top}/d/new'")
+    ann.ok(f"zg run --writable {top}/d --shell 'echo 2 > {top}/d/new'")
     worker.ok(f"cat {top}/d/new", "2\n")
 
 

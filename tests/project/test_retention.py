@@ -64,3 +64,17 @@ def test_old_inputs_make_space_for_an_upload(start_cluster, limit):
 
     ann.ok(f"head -c {80 * MIB} /dev/urandom > data")
     ann.fails("zg run --input data -- true", "refused")
+
+
+@pytest.mark.slow
+def test_full_storage_reports_a_failed_save_and_lists_the_largest_jobs(start_cluster):
+    ann = start_cluster(workers=1, rootless=True, space=40).login("ann")
+    ann.ok("zg run --shell 'head -c 20M /dev/urandom > result'")
+
+    script = "head -c 30M /dev/urandom > state; sleep 600"
+    ann.start("job", f"zg run --checkpoint=1s --shell '{script}'")
+    until("it is told", lambda: "checkpoint could not be stored" in ann.log("job"), 90)
+
+    ann.ok("head -c 30M /dev/urandom > data")
+    ann.fails("zg run --input data -- true", "The largest jobs are job 1 ")
+    ann.ok("zg job ls 1/result")
