@@ -1,6 +1,6 @@
 """In copy mode, a chunk runs in a private copy of the project and of `--input`, at another path.
 
-A bare worker has this mode once the user has agreed, and any other with `--copy`. Both give the same results.
+A bare worker has this mode once the user agrees, and any other with `--copy`, with equal results.
 """
 
 import pytest
@@ -97,7 +97,9 @@ def test_the_readme_runs_in_a_built_checkout_after_one_question(ann):
     ann.notes(run, "leaves out caches: ", "target")
     assert [ann.run(step.command).code for step in tutorial.readme_steps()] == [1, 0, 0, 0]
 
-    ann.ok("zg run --get . --shell 'cd ../..; mkdir -p target/release; echo 2 > target/release/tool'")
+    ann.ok(
+        "zg run --get . --shell 'cd ../..; mkdir -p target/release; echo 2 > target/release/tool'"
+    )
     ann.ok("rm ../../target/build; zg run -- cat ../../target/release/tool", "2\n")
 
 

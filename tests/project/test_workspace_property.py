@@ -191,7 +191,9 @@ def test_an_array_has_left_what_local_runs_leave_wherever_it_writes(ann, kind):
 
     def reset():
         ann.ok(f"rm -rf .zg {' '.join(places)}; mkdir {' '.join(filled)}")
-        ann.ok(f"for top in {' '.join(filled)}; do echo old | tee $top/{{old{{1,2,3}},common}}; done")
+        ann.ok(
+            f"for top in {' '.join(filled)}; do echo old | tee $top/{{old{{1,2,3}},common}}; done"
+        )
 
     codes = []
     for seed in range(FIRST_SEED, FIRST_SEED + 3 * ROUNDS):
