@@ -82,7 +82,7 @@ def test_a_program_in_the_home_and_outside_the_copy_is_refused_at_once(ann, copy
     ann.notes(f". ~/venv/bin/activate; zg run {copy} -- true", "lacks your active environment")
 
 
-@pytest.mark.kinds("bare")
+@pytest.mark.kinds(ci=["bare"])
 @pytest.mark.needs("git")
 def test_the_readme_runs_in_a_built_checkout_after_one_question(ann):
     tutorial.copy_examples(ann)
