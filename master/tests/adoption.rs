@@ -4,6 +4,7 @@
 use content::segment::Segment;
 use master::core::log;
 use master::core::state::{RequestOutcome, State};
+use wire::job::{AwaitedRange, JobStudy};
 use wire::result::{Bundle, ChunkResult};
 use wire::{AdoptResults, ChunkState, FixedPart, WallTime};
 
@@ -97,4 +98,67 @@ fn a_result_may_get_any_index_that_the_new_job_has() {
         assert_eq!(outcome, RequestOutcome::Changed { changed });
     }
     assert_eq!(state.jobs[&J2].ended_state(2), Some(ChunkState::Finished));
+}
+
+/// Creates a state in which J1 has three open chunks. Chunks 2 and 3 of J2 await its chunks 0 and 1.
+fn awaiting_jobs() -> State {
+    let awaited = AwaitedRange {
+        earlier: 0,
+        first: 2,
+        count: 2,
+    };
+    let mut spec = a_spec(4);
+    spec.study = Some(JobStudy {
+        earlier: vec![J1],
+        awaited: [(J1, vec![awaited])].into(),
+        ..JobStudy::default()
+    });
+
+    let mut state = State::default();
+    apply(&mut state, submit(1, J1, &a_spec(3)));
+    apply(&mut state, submit(2, J2, &spec));
+    state
+}
+
+#[test]
+fn an_awaited_chunk_takes_the_result_of_its_row_and_runs_if_there_is_none() {
+    let mut state = awaiting_jobs();
+    let blocked = |state: &State| Vec::from_iter(state.jobs[&J2].blocked().iter());
+    assert_eq!(blocked(&state), [2, 3]);
+
+    let run = a_run(1, &[result_in(b"own")]);
+    apply(
+        &mut state,
+        succeeded(W1, J1, &[run]).file(a_file(b"own")).frame(),
+    );
+    assert_eq!(blocked(&state), [2]);
+    apply(&mut state, cancel(3, J1, 0, u32::MAX));
+    apply(&mut state, forget(4, J1));
+
+    let job = &state.jobs[&J2];
+    assert!(blocked(&state).is_empty());
+    assert_eq!(Vec::from_iter(job.open.iter()), [0, 1, 2]);
+    assert_eq!(Vec::from_iter(job.origins[&1].chunks.iter()), [3]);
+    assert!(job.references().contains(&a_file(b"own").file));
+}
+
+#[test]
+fn a_job_cannot_await_chunks_that_do_not_exist() {
+    for (earlier, first) in [(3, 0), (0, 1), (u32::MAX, 0)] {
+        let mut spec = a_spec(1);
+        let awaited = AwaitedRange {
+            earlier,
+            first,
+            count: 1,
+        };
+        spec.study = Some(JobStudy {
+            awaited: [(J1, vec![awaited])].into(),
+            ..JobStudy::default()
+        });
+
+        let mut state = State::default();
+        apply(&mut state, submit(1, J1, &a_spec(3)));
+        apply(&mut state, submit(2, J2, &spec));
+        assert!(!state.jobs.contains_key(&J2), "{awaited:?}");
+    }
 }

@@ -119,6 +119,24 @@ fn the_jobs_of_a_graph_stay_while_one_of_them_awaits_its_download() {
 }
 
 #[test]
+fn a_resumed_job_stays_as_long_as_its_study() {
+    let mut master = a_master().build();
+    let mut spec = a_spec(1);
+    spec.study = Some(wire::job::JobStudy {
+        earlier: vec![J1],
+        ..Default::default()
+    });
+    master.receives(CLIENT_PEER, submit(1, J1, &a_spec(1)));
+    master.receives(CLIENT_PEER, cancel(2, J1, 0, 1));
+    master.receives(CLIENT_PEER, submit(3, J2, &spec));
+    leave_a_file(&mut master, J2);
+    assert_eq!(jobs_after_days(&mut master, 40), 2);
+
+    master.receives(CLIENT_PEER, change_job(J2, JobStep::MarkDownloaded));
+    assert_eq!(jobs_after_days(&mut master, 1), 0);
+}
+
+#[test]
 fn the_time_of_an_operator_applies_to_all_jobs_but_kept_ones() {
     let mut master = a_master().keeping_jobs(HOUR).build();
     for (request, job) in [(1, J1), (2, J2)] {

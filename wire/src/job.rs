@@ -12,6 +12,7 @@ mod project;
 mod result_input;
 mod role;
 mod spec;
+mod study;
 mod table;
 
 pub use addition::{JobAdditions, RedundantRun, Service, Volume};
@@ -21,6 +22,7 @@ pub use project::*;
 pub use result_input::{ResultChunks, ResultInput, ResultTable};
 pub use role::{InputRole, LayerKind, OutputRole, TablePart};
 pub use spec::*;
+pub use study::{AwaitedRange, JobStudy};
 pub use table::*;
 
 use crate::{DecodeError, FileId, Reader, Record, Writer};

@@ -732,12 +732,15 @@ messages! {
         was_running: bool;
     } body "None."
 
-    /// Adopts the results of an earlier job with the same owner and array for the corresponding
-    /// chunks of a job, unless those chunks have ended. Answered with `committed`.
+    /// Adopts results of an earlier job with the same owner for the chunks of a job, unless those
+    /// chunks have ended. Answered with `committed`.
     61 AdoptResults "adopt_results" from [Client Gateway] min 49 {
         request: u64;
         job_uuid: JobId;
-    } body "A segment with up to 4,096 records of the earlier job. The records of finished chunks are adopted."
+        /// Number of the job that has computed the results: the earlier job, or one whose results
+        /// it has kept. Zero records no origin.
+        origin: u64;
+    } body "A segment with up to 4,096 records of the earlier job, at their new indexes. The records of finished chunks are adopted."
 
     /// Asks why a job waits. The leader forwards the request to the primary load balancer.
     62 ExplainJob "explain_job" from [Master Gateway Client] min 49 {

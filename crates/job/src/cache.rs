@@ -1,9 +1,15 @@
-//! Decides which parts of a workspace are in the keys of a cached job.
+//! Decides which cached jobs reuse results, and which parts of a workspace are in their keys.
 
 use wire::job::JobSpec;
 use wire::workspace::{JobWorkspace, WorkspaceOrigin};
 
 use crate::path::is_in_tmp;
+
+/// False in copy mode, where a program can read the worker's files without a record of it. A
+/// program in an image cannot.
+pub fn can_reuse(spec: &JobSpec) -> bool {
+    !spec.project.is_copy || spec.inputs.image.is_some()
+}
 
 /// Returns the part of the workspace's description that is in the keys.
 ///

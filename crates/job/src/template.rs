@@ -9,7 +9,7 @@ mod url;
 mod word;
 
 pub use identity::{IdentityCell, RowIdentities, RowIdentity};
-pub use naming::{ResultLayout, split_template};
+pub use naming::{ResultLayout, split_template, value_in_directory};
 pub use placeholder::{
     ChunkHost, ChunkValues, PlaceholderError, PlaceholderValues, RunValue, Substitute,
     Substitution, TemplateNames, chunk_id, escape_placeholders, has_chunk_ids, replace, templates,

@@ -142,6 +142,7 @@ impl Core {
                 encoded(list, jobs::inputs(by, self.job(by, list.job)?, list.page))
             }
             AnyQuery::GetDefinition(get) => encoded(get, self.definition(by, get.job)?),
+            AnyQuery::GetStudy(get) => encoded(get, self.job(by, get.job)?.study_record()),
             AnyQuery::DecryptVariables(query) => encoded(query, self.decrypt_variables(by, query)?),
             AnyQuery::ListRunning(list) => encoded(list, self.running_on(by, list)),
             AnyQuery::ListFiles(list) => encoded(list, self.files(by.account(), list)),

@@ -8,6 +8,7 @@ use super::environment::{EncryptedVariables, Inherited, PlainVariables, Variable
 use super::project::{ChunkInput, Project};
 use super::result_input::ResultInput;
 use super::role::{InputRole, TablePart};
+use super::study::JobStudy;
 use super::table::JobTable;
 use crate::file_systems::ComputerName;
 use crate::path::{RelativePath, UserPath};
@@ -69,6 +70,9 @@ pub struct JobSpec {
     /// The job of another account that an operator runs again. The new job has the same owner.
     #[bilrost(19)]
     pub rerun_of: Option<JobId>,
+    /// Set if the job resumes earlier jobs.
+    #[bilrost(20)]
+    pub study: Option<JobStudy>,
 }
 
 /// A job of one chunk, without a command.
@@ -93,6 +97,7 @@ impl Default for JobSpec {
             charge: None,
             tags: Tags::new(),
             rerun_of: None,
+            study: None,
         }
     }
 }

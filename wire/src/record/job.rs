@@ -1,10 +1,13 @@
 //! The records of jobs and of their chunks.
 
-use crate::job::{JobControl, Requirements, Tags};
+use std::collections::BTreeMap;
+
+use crate::job::{JobControl, JobStudy, Requirements, Tags};
 use crate::result::ChunkResult;
 use crate::usage::{BudgetRecord, MeteredUse};
 use crate::{
-    AccountId, ArraySpec, ChunkSet, ChunkState, DependencyKind, JobId, JobState, NodeId, WallTime,
+    AccountId, ArraySpec, ChunkSet, ChunkState, DependencyKind, FileId, JobId, JobState, NodeId,
+    WallTime,
 };
 
 /// A job in the answer to a query.
@@ -134,6 +137,9 @@ pub struct JobRecord {
     /// True if the job has ended with result files, which its owner has never downloaded completely.
     #[bilrost(43)]
     pub awaits_download: bool,
+    /// True if the job, or a job of the graph, has resumed earlier jobs. See `query::GetStudy`.
+    #[bilrost(44)]
+    pub is_resumed: bool,
 }
 
 impl JobRecord {
@@ -182,7 +188,37 @@ impl JobRecord {
             open_file_requests: 0,
             is_kept: false,
             awaits_download: false,
+            is_resumed: false,
         }
+    }
+}
+
+/// What a job has taken over from earlier jobs.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct StudyRecord {
+    /// Without `JobStudy::awaited` once the job has ended.
+    #[bilrost(1)]
+    pub study: JobStudy,
+    /// The kept results, by the number of the job that has computed them.
+    #[bilrost(2)]
+    pub origins: BTreeMap<u64, KeptResults>,
+}
+
+/// The results that a job has from one earlier job, which may have been deleted since.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct KeptResults {
+    #[bilrost(1)]
+    pub chunks: ChunkSet,
+    /// The layers with the code of that job, in their order.
+    #[bilrost(tag(2), encoding(packed))]
+    pub layers: Vec<FileId>,
+}
+
+impl KeptResults {
+    /// Returns the number of the job that has computed a chunk, if `origins` has the chunk.
+    pub fn origin_of(origins: &BTreeMap<u64, Self>, chunk: u32) -> Option<u64> {
+        let found = origins.iter().find(|(_, kept)| kept.chunks.contains(chunk));
+        found.map(|(number, _)| *number)
     }
 }
 

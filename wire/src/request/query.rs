@@ -15,7 +15,7 @@ use crate::limit::MOUNTS_MAX;
 use crate::record::SegmentRecord;
 use crate::record::{
     AccountRecord, ChunkRecord, EventRecord, FileRecord, JobRecord, NodeInputs, NodeRecord,
-    StateRecord, StatusRecord,
+    StateRecord, StatusRecord, StudyRecord,
 };
 use crate::secret::{AssignmentProof, RegistryLogin, SecretRecord, SecretsAnswer};
 use crate::usage::{BudgetRecord, ProjectRecord, UsageGroup, UsageRecord};
@@ -192,6 +192,13 @@ pub struct StoredInput {
 /// Reads the `submit_job` message of a job, as its owner sent it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct GetDefinition {
+    #[bilrost(1)]
+    pub job: JobId,
+}
+
+/// Reads what a job has taken over from earlier jobs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GetStudy {
     #[bilrost(1)]
     pub job: JobId,
 }
@@ -737,4 +744,5 @@ queries! {
     43 FindWanted "wanted workers" -> WantedWorkers;
     44 FindShared "shared directories" -> SharedDirectories;
     45 DecryptVariables "variables" -> PlainVariables;
+    46 GetStudy "study" -> StudyRecord;
 }

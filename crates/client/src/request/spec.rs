@@ -236,6 +236,7 @@ impl JobRequest {
                 .collect(),
             redundancy: redundancy.map(|count| count.0),
             rerun_of: referents.rerun_of,
+            study: None,
             table,
             project,
         };
@@ -289,6 +290,7 @@ impl JobRequest {
             tags,
             // A job file creates a new job, owned by the user who submits it.
             rerun_of: _,
+            study: _,
         } = draft.spec.clone();
 
         let Requirements {

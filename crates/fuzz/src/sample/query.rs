@@ -41,6 +41,7 @@ pub fn typed_queries() -> Vec<AnyQuery> {
         .into(),
         ListJobInputs { job, page }.into(),
         GetDefinition { job }.into(),
+        GetStudy { job }.into(),
         ListRunning {
             worker: WORKER,
             page,

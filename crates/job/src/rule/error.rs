@@ -134,6 +134,8 @@ pub enum SpecError {
     Tag { key: String },
     #[error("{umask:o} is not a umask from 0 to 777")]
     Umask { umask: u32 },
+    #[error("the chunks that wait for an earlier job are out of range, or overlap")]
+    AwaitedChunks,
     #[error("a job can have at most {WRITABLE_MAX} writable directories")]
     TooManyWritable,
     #[error("'{path}' cannot be made writable: name an absolute path outside the system")]

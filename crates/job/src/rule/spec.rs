@@ -53,6 +53,7 @@ pub fn check_spec(spec: &JobSpec, body: &JobBody<'_>, chunk_count: u32) -> Resul
     check_amounts(spec)?;
     check_requirements(&spec.requirements)?;
     check_cache(spec)?;
+    check_study(spec, chunk_count)?;
     check_transfer(spec)?;
     check_secrets(spec)?;
     check_tags(spec)?;
@@ -237,6 +238,27 @@ fn check_host(spec: &JobSpec) -> Result<(), SpecError> {
 }
 
 /// Returns the rule of `--cache` that the job breaks, if any.
+fn check_study(spec: &JobSpec, chunk_count: u32) -> Result<(), SpecError> {
+    let mut waiting = wire::ChunkSet::new();
+    for ranges in spec.study.iter().flat_map(|study| study.awaited.values()) {
+        let mut earlier_end = 0;
+        for awaited in ranges {
+            let is_valid = awaited.count > 0
+                && awaited.range().is_within(chunk_count)
+                && awaited.earlier_range().is_within(u32::MAX)
+                && earlier_end <= u64::from(awaited.earlier)
+                && waiting.count_in(awaited.range()) == 0;
+            if !is_valid || spec.redundancy.is_some() {
+                return Err(SpecError::AwaitedChunks);
+            }
+
+            earlier_end = awaited.earlier_range().end();
+            waiting.insert(awaited.range());
+        }
+    }
+    Ok(())
+}
+
 fn check_cache(spec: &JobSpec) -> Result<(), SpecError> {
     let Some(cache) = &spec.cache else {
         return Ok(());

@@ -57,6 +57,13 @@ impl RowIdentity {
         format!("{}_row", ID_MIN + number)
     }
 
+    /// Removes the cells that have one of these values.
+    pub fn without(mut self, values: &BTreeMap<String, Vec<u8>>) -> Self {
+        self.0
+            .retain(|cell| cell.repeats > 0 || values.get(&cell.column) != Some(&cell.value));
+        self
+    }
+
     /// Returns true if `row` has all of these cells. It may have further columns.
     pub fn matches(&self, row: &TableRow) -> bool {
         let mut cells = self.0.iter();

@@ -84,11 +84,7 @@ impl ResultLayout<'_> {
         let mut names = Vec::new();
         for cell in self.identities.of(self.table, number, row).cells() {
             let column = visible(escaped(cell.column.as_bytes(), SPECIAL));
-            let value = match &cell.value[..] {
-                b"" => EMPTY_VALUE.to_owned(),
-                value if value == EMPTY_VALUE.as_bytes() => escaped(value, "_"),
-                value => escaped(value, SPECIAL),
-            };
+            let value = value_in_directory(&cell.value);
             names.push(match cell.repeats {
                 0 => format!("{column}={value}"),
                 before => format!("{column}={value}~{}", before + 1),
@@ -119,6 +115,15 @@ impl ResultLayout<'_> {
 
     fn digest(&self, text: &str) -> String {
         hex(&(self.hash)(text.as_bytes()).0[..10])
+    }
+}
+
+/// Returns a value as the directory of its row has it.
+pub fn value_in_directory(value: &[u8]) -> String {
+    match value {
+        b"" => EMPTY_VALUE.to_owned(),
+        value if value == EMPTY_VALUE.as_bytes() => escaped(value, "_"),
+        value => escaped(value, SPECIAL),
     }
 }
 

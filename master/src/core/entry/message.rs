@@ -80,9 +80,7 @@ impl<'a> LogRequest<'a> {
                 fixed.job_uuid,
                 Record::from_record(body)?,
             )),
-            ToMaster::AdoptResults(fixed, body) => {
-                Adoption::parse(fixed.job_uuid, body).map(Self::Adopt)
-            }
+            ToMaster::AdoptResults(fixed, body) => Adoption::parse(&fixed, body).map(Self::Adopt),
             ToMaster::WorkerStatus(fixed, body) => {
                 ResultBatch::parse(&fixed, body).map(Self::Results)
             }
@@ -227,7 +225,7 @@ impl JobChange {
 }
 
 impl Adoption {
-    fn parse(job: JobId, body: &[u8]) -> Result<Self, RequestError> {
+    fn parse(fixed: &wire::AdoptResults, body: &[u8]) -> Result<Self, RequestError> {
         let earlier = content::segment::Segment::decode(body)?;
         let count = earlier.records.len();
         let max = wire::limit::RESULTS_MAX;
@@ -236,7 +234,11 @@ impl Adoption {
                 "{count} results to adopt, the limit is {max}"
             )));
         }
-        Ok(Self { job, earlier })
+        Ok(Self {
+            job: fixed.job_uuid,
+            earlier,
+            origin: (fixed.origin != 0).then_some(fixed.origin),
+        })
     }
 }
 

@@ -310,6 +310,8 @@ pub struct Adoption {
     pub job: JobId,
     /// Records of the earlier job. Only the records of finished chunks are adopted.
     pub earlier: content::segment::Segment,
+    /// Number of the job that has computed the results.
+    pub origin: Option<u64>,
 }
 
 /// A secret of the sender's account, as stored in the log.

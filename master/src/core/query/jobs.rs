@@ -128,6 +128,7 @@ impl Core {
                 .map(|at| self.expiry_of(at)),
             is_kept,
             awaits_download,
+            is_resumed: parts.iter().any(|job| job.is_resumed),
             files_lost: parts.iter().map(|job| job.files_lost).sum(),
             owner: graph.owner,
             num_jobs: Some(graph.num_jobs),
@@ -186,6 +187,7 @@ impl Core {
                 .filter(|_| !self.stays(job.is_kept, awaits_download))
                 .map(|at| self.expiry_of(at)),
             is_kept: job.is_kept,
+            is_resumed: job.settings.study.is_some() || !job.origins.is_empty(),
             awaits_download,
             owner: job.owner,
             control: job.control,

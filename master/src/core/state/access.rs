@@ -234,6 +234,7 @@ fn admit_query(sender: MessageSender, query: &AnyQuery) -> Result<(), RequestErr
         | AnyQuery::ReadJournal(_)
         | AnyQuery::ListAsking(_)
         | AnyQuery::DecryptVariables(_)
+        | AnyQuery::GetStudy(_)
         | AnyQuery::GetDefinition(_) => (!is_worker, "clients"),
         AnyQuery::CheckShown(_) | AnyQuery::CheckStored(_) => (is_worker || is_operator, "workers"),
         AnyQuery::CheckReadable(_) => (is_operator, "nodes"),

@@ -163,11 +163,18 @@ impl State {
         used.chain(job.references()).collect()
     }
 
-    /// Keeps the code of a job that has just ended until the job is deleted: the layers that
-    /// describe its project, and its program and other layers if they are small.
+    /// Keeps the code of a job that has just ended until the job is deleted.
     pub(super) fn keep_code(&mut self, id: JobId) {
-        let job = &self.jobs[&id];
+        let code = self.code_of(&self.jobs[&id]);
+        for file in &code {
+            self.files.need(*file);
+        }
+        self.jobs.get_mut(&id).expect("found above").code = code;
+    }
 
+    /// The layers that describe the project of a job, and its program and other layers if they are
+    /// small.
+    pub(super) fn code_of(&self, job: &AcceptedJob) -> BTreeSet<FileId> {
         let mut code = BTreeSet::new();
         let mut candidates = Vec::new();
         for (file, input) in job.described_inputs() {
@@ -188,11 +195,7 @@ impl State {
                 budget -= size;
             }
         }
-
-        for file in &code {
-            self.files.need(*file);
-        }
-        self.jobs.get_mut(&id).expect("found above").code = code;
+        code
     }
 
     /// Keeps the file until the job is deleted.

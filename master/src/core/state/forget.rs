@@ -5,6 +5,7 @@
 //! the account that has the most are replaced by a horizon: that account's jobs created before it
 //! count as deleted. Clients choose the uuids, so each account has its own horizon.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::{AccountId, ChunkRange, DecodeError, JobId};
@@ -206,15 +207,22 @@ impl State {
         }
     }
 
-    /// The jobs that `expiry` deletes, the oldest first. A job stays with the others of its graph.
+    /// The jobs that `expiry` deletes, the oldest first. A job stays with the others of its graph,
+    /// and with the later jobs of its study.
     pub(crate) fn expired_jobs(&self, expiry: Expiry) -> impl Iterator<Item = JobId> {
         let used: BTreeSet<JobId> = self
             .jobs_live
             .iter()
             .flat_map(|job| self.jobs[job].settings.uses.clone())
             .collect();
+        let resumed = LazyCell::new(|| {
+            let studies = self.jobs.values().flat_map(|job| &job.settings.study);
+            BTreeSet::from_iter(studies.flat_map(|study| &study.earlier))
+        });
         let stays = move |job: &AcceptedJob| {
-            job.is_kept || expiry.awaits_downloads && job.awaits_download()
+            job.is_kept
+                || resumed.contains(&job.job)
+                || expiry.awaits_downloads && job.awaits_download()
         };
         let mut staying_graphs = BTreeMap::new();
 
@@ -225,7 +233,7 @@ impl State {
             let is_staying = match self.graph_of(job) {
                 Some(graph) => *staying_graphs
                     .entry(graph.number)
-                    .or_insert_with(|| self.jobs_of(graph).any(stays)),
+                    .or_insert_with(|| self.jobs_of(graph).any(&stays)),
                 None => stays(job),
             };
             !is_staying && !used.contains(id) && !job.is_hidden

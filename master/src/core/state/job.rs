@@ -16,7 +16,7 @@ use ledger::{Name, ProtocolKey};
 use node::core::range_map::RangeMap;
 use wire::job::JobControl;
 use wire::owner::JobOwner;
-use wire::record::{ChunkCounts, NodeRecord};
+use wire::record::{ChunkCounts, KeptResults, NodeRecord};
 use wire::result::ChunkResult;
 use wire::usage::MeteredUse;
 use wire::{
@@ -197,6 +197,9 @@ pub struct AcceptedJob {
     /// that 0.3.0 could hold, so that a downgrade stays possible.
     #[bilrost(53)]
     pub has_archived_only_logs: bool,
+    /// The adopted results, by the number of the job that has computed them.
+    #[bilrost(54)]
+    pub origins: BTreeMap<u64, KeptResults>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
@@ -255,6 +258,7 @@ impl AcceptedJob {
             is_kept: false,
             is_downloaded: false,
             has_archived_only_logs: false,
+            origins: BTreeMap::new(),
             frame: submit.frame.to_vec(),
             submit_hash: None,
             has_definition: true,
@@ -263,7 +267,8 @@ impl AcceptedJob {
             control: submit.spec.control(),
             payer: None,
             covered: None,
-            dependencies: Dependencies::new(&settings.after, settings.chunk_count),
+            dependencies: Dependencies::new(&settings.after, settings.chunk_count)
+                .awaiting(settings.study.as_deref()),
             unmet: None,
             settings,
             ended: Default::default(),
@@ -331,15 +336,16 @@ impl AcceptedJob {
         inputs.chain(&self.file_requests.uploads).copied()
     }
 
-    /// The files that the job references: `readable_files` until it ends and `code` afterwards, and
-    /// its outputs, partial outputs and segments.
+    /// The files that the job references: `readable_files` until it ends and `code` afterwards, its
+    /// outputs, partial outputs and segments, and the code of its adopted results.
     pub fn references(&self) -> Vec<FileId> {
         let inputs = self.is_live().then(|| self.readable_files());
         let inputs = inputs
             .into_iter()
             .flatten()
             .chain(self.code.iter().copied());
-        inputs.chain(self.made()).collect()
+        let kept = self.origins.values().flat_map(|kept| &kept.layers);
+        inputs.chain(kept.copied()).chain(self.made()).collect()
     }
 
     /// The `references` that sharing the job gives access to: all except its workspace.

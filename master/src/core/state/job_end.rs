@@ -115,7 +115,7 @@ impl State {
     }
 
     /// Updates a job's dependencies after chunks of another job have ended. Returns the changes if
-    /// this aborts chunks.
+    /// this ends chunks.
     pub(super) fn settle(
         &mut self,
         job: JobId,
@@ -125,9 +125,12 @@ impl State {
     ) -> Option<JobChanges> {
         let number = self.jobs[&parent].number;
         let stamp = self.stamp;
-        let (released, changes) = self
-            .change(job, |job| job.settle(parent, number, ended, stamp))
-            .ok()?;
+        let mut changes = JobChanges::default();
+        let mut released = self.settle_awaited(job, parent, ended, &mut changes);
+        let settled = self.change(job, |job| {
+            job.settle(parent, number, ended, stamp, &mut changes)
+        });
+        released.extend(settled.ok()?);
 
         applied.events.extend(
             event_ranges(released)

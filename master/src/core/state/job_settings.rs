@@ -2,7 +2,7 @@
 
 use job::JobShape;
 use wire::job::{
-    ChunkLimits, Dependency, JobAdditions, JobCache, JobPayment, JobSpec, RedundantRun,
+    ChunkLimits, Dependency, JobAdditions, JobCache, JobPayment, JobSpec, JobStudy, RedundantRun,
     RetryPolicy, TRANSFER_NAME, Tags,
 };
 use wire::result::ChunkResult;
@@ -40,6 +40,7 @@ pub struct JobSettings {
     /// Jobs whose results are inputs, or may be reused.
     pub uses: Vec<JobId>,
     pub cache: Option<Box<JobCache>>,
+    pub study: Option<Box<JobStudy>>,
     /// The environment variables that are set from secrets, each with the name of its secret.
     pub secrets: Vec<(String, String)>,
     /// See `job::host_option`.
@@ -123,6 +124,7 @@ impl JobSettings {
             payment: spec.payment,
             uses: spec.needed_jobs().collect(),
             cache: spec.cache.clone().map(Box::new),
+            study: spec.study.clone().map(Box::new),
             secrets: match &additions.service {
                 Some(service) => service.secrets.clone().into_iter().collect(),
                 None => job::secret::needed_secrets(&spec.command)

@@ -10,7 +10,7 @@ use wire::{AccountId, DependencyKind, JobId, bytes_text};
 
 use super::super::entry::Submit;
 use super::access::{may_see, owns};
-use super::job::EndedChunks;
+use super::job::{EndedChunks, event_ranges};
 use super::timed_job::TimedJob;
 use super::{AcceptedJob, AppliedEntry, Caller, Changed, RequestOutcome, State};
 
@@ -114,6 +114,7 @@ impl State {
         }
         self.check_redundancy(&submit.spec, owner)?;
         self.check_earlier_jobs(&submit.spec, owner)?;
+        self.check_study(&submit.spec, owner)?;
         check_chunk_ids(&submit.spec)?;
 
         if let Some(name) = submit
@@ -244,6 +245,9 @@ impl State {
         }
 
         let known = &self.jobs[&job];
+        for ranges in event_ranges(known.dependencies.awaited()) {
+            applied.events.push(LogEvent::ChunksBlocked { job, ranges });
+        }
         self.begins
             .extend(known.control.begin_at.map(|at| TimedJob::new(at, job)));
         for parent in known.dependencies.jobs().collect::<BTreeSet<JobId>>() {

@@ -340,26 +340,23 @@ impl AcceptedJob {
         number: u64,
         ended: &EndedChunks,
         stamp: WallTime,
-    ) -> (Vec<ChunkRange>, JobChanges) {
+        changes: &mut JobChanges,
+    ) -> Vec<ChunkRange> {
         let Settled { released, unmet } = self.dependencies.settle(parent, ended);
-        let mut changes = JobChanges::default();
         let unmet: Vec<ChunkRange> = unmet
             .into_iter()
             .flat_map(|range| self.open_in(range))
             .collect();
         for range in unmet {
-            self.end(range, ChunkState::Aborted, &mut changes);
+            self.end(range, ChunkState::Aborted, changes);
             self.unmet = Some(number);
         }
 
-        self.finish(stamp, &mut changes);
-        (
-            released
-                .into_iter()
-                .flat_map(|range| self.open_in(range))
-                .collect(),
-            changes,
-        )
+        self.finish(stamp, changes);
+        released
+            .into_iter()
+            .flat_map(|range| self.open_in(range))
+            .collect()
     }
 
     pub(in crate::core::state) fn open_in(&self, range: ChunkRange) -> Vec<ChunkRange> {

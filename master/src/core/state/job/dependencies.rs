@@ -3,14 +3,22 @@
 //! Load balancers do not track dependencies: events announce which chunks may start. The cost of a
 //! change depends on the number of ranges, not of chunks.
 
-use wire::job::Dependency;
+use std::collections::BTreeMap;
+
+use wire::job::{Dependency, JobStudy};
 use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, DependencyKind, JobId, JobState};
 
 use super::{AcceptedJob, JobChanges, TERMINAL};
 
 /// The dependencies of a job that are still open.
 #[derive(Clone, PartialEq, Debug, Default, bilrost::Message)]
-pub struct Dependencies(#[bilrost(1)] Vec<OpenDependency>);
+pub struct Dependencies {
+    #[bilrost(1)]
+    open: Vec<OpenDependency>,
+    /// The chunks that wait for the same rows of earlier jobs. See `JobStudy::awaited`.
+    #[bilrost(2)]
+    awaited: BTreeMap<JobId, ChunkSet>,
+}
 
 #[derive(Clone, PartialEq, Debug, bilrost::Message)]
 struct OpenDependency {
@@ -86,6 +94,12 @@ impl EndedChunks {
         }
     }
 
+    /// The ranges of all ended chunks, each with true if they have finished.
+    pub fn ranges(&self) -> impl Iterator<Item = (ChunkRange, bool)> {
+        let finished = self.finished.iter().map(|range| (*range, true));
+        finished.chain(self.others.iter().map(|range| (*range, false)))
+    }
+
     /// Returns the final state of the job or chunk that a dependency refers to. A single chunk is
     /// treated like a job with only that chunk.
     fn end_of(&self, on: &Dependency) -> Option<JobState> {
@@ -121,29 +135,68 @@ impl Dependencies {
             on: *on,
             waiting: ChunkSet::full(chunk_count),
         };
-        Self(after.iter().map(open).collect())
+        Self {
+            open: after.iter().map(open).collect(),
+            awaited: BTreeMap::new(),
+        }
+    }
+
+    /// Adds the chunks that a study leaves to earlier jobs.
+    pub fn awaiting(mut self, study: Option<&JobStudy>) -> Self {
+        for (job, ranges) in study.iter().flat_map(|study| &study.awaited) {
+            let chunks = ranges.iter().map(|awaited| awaited.range()).collect();
+            self.awaited.insert(*job, chunks);
+        }
+        self.awaited.retain(|_, chunks| !chunks.is_empty());
+        self
+    }
+
+    /// The chunks that wait for the same rows of earlier jobs.
+    pub fn awaited(&self) -> impl Iterator<Item = ChunkRange> {
+        self.awaited.values().flat_map(ChunkSet::ranges)
+    }
+
+    /// Ends the wait of these chunks for the rows of `job`. Returns the chunks that may start now.
+    pub fn stop_awaiting(&mut self, job: JobId, range: ChunkRange) -> ChunkSet {
+        let Some(waiting) = self.awaited.get_mut(&job) else {
+            return ChunkSet::new();
+        };
+        let mut released: ChunkSet = waiting.ranges_in(range).collect();
+        waiting.remove(range);
+        if waiting.is_empty() {
+            self.awaited.remove(&job);
+        }
+
+        for open in &self.open {
+            for blocked in open.waiting.ranges_in(range) {
+                released.remove(blocked);
+            }
+        }
+        released
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.open.is_empty() && self.awaited.is_empty()
     }
 
     /// The jobs that this job still waits for. A job may appear more than once.
     pub fn jobs(&self) -> impl Iterator<Item = JobId> + '_ {
-        self.0.iter().map(|open| open.on.job)
+        let awaited = self.awaited.keys().copied();
+        self.open.iter().map(|open| open.on.job).chain(awaited)
     }
 
     /// Returns the chunks that still wait for a dependency.
     pub fn blocked(&self) -> ChunkSet {
-        let mut blocked = ChunkSet::new();
-        for open in &self.0 {
+        let mut blocked: ChunkSet = self.awaited().collect();
+        for open in &self.open {
             blocked.union_with(&open.waiting);
         }
         blocked
     }
 
     pub fn blocks(&self, chunk: u32) -> bool {
-        self.0.iter().any(|open| open.waiting.contains(chunk))
+        self.open.iter().any(|open| open.waiting.contains(chunk))
+            || self.awaited.values().any(|chunks| chunks.contains(chunk))
     }
 
     /// Updates the dependencies after chunks of another job have ended.
@@ -151,7 +204,7 @@ impl Dependencies {
         let whole = ChunkRange::new(0, u32::MAX);
         let mut done = Vec::new();
         let mut failed = Vec::new();
-        for open in self.0.iter_mut().filter(|open| open.on.job == job) {
+        for open in self.open.iter_mut().filter(|open| open.on.job == job) {
             let (met, unmet) = match (open.on.kind, ended.end_of(&open.on)) {
                 (DependencyKind::Each, _) => (ended.finished.clone(), ended.others.clone()),
                 (_, None) => (Vec::new(), Vec::new()),
@@ -171,14 +224,17 @@ impl Dependencies {
             take(met, &mut done);
             take(unmet, &mut failed);
         }
-        self.0.retain(|open| !open.waiting.is_empty());
+        self.open.retain(|open| !open.waiting.is_empty());
 
         // Several dependencies on this job may fail for the same chunk, which ends only once.
         let unmet: ChunkSet = failed.into_iter().collect();
         let mut released: ChunkSet = done.into_iter().collect();
         released.subtract(&unmet);
-        for open in &self.0 {
+        for open in &self.open {
             released.subtract(&open.waiting);
+        }
+        for chunks in self.awaited.values() {
+            released.subtract(chunks);
         }
         Settled {
             released: released.ranges().collect(),
