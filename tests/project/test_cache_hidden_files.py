@@ -58,7 +58,7 @@ def test_a_named_file_that_becomes_a_symlink_is_not_mounted(ann, cluster):
     assert "open" in output and "SECRET" not in output
 
 
-@pytest.mark.parametrize("options", ["", "--copy"])
+@pytest.mark.parametrize("options", ["", "--no-input"])
 def test_what_a_sandbox_hides_is_not_compared(ann, cluster, options):
     (machine,) = cluster.workers
     machine.root.ok(

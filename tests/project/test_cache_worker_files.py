@@ -225,14 +225,13 @@ def test_a_chunk_compares_what_the_chunk_that_it_follows_has_written(ann, worker
 
 
 @pytest.mark.slow
-@pytest.mark.kinds("rootless", "root", "bare")
+@pytest.mark.kinds("rootless", "root")
 @pytest.mark.parametrize(
     "options",
     [
         "--input /data/ref/g.fa --input /data/index",
         "--no-input --input read.sh --param f=/data/ref/g.fa --param d=/data/index",
         "--param f=/data/ref/g.fa --input /data/index",
-        "--copy --param f=/data/ref/g.fa --param d=/data/index",
     ],
 )
 def test_a_named_path_counts_as_a_whole_and_a_file_with_its_siblings(ann, worker, options):
@@ -288,8 +287,8 @@ def test_of_hundreds_of_samples_only_the_changed_ones_run(ann, cluster, worker, 
 
 
 @pytest.mark.slow
-@pytest.mark.kinds("rootless", "root", "bare")
-def test_of_the_operating_system_only_the_commands_program_is_compared(ann, worker):
+@pytest.mark.kinds("rootless", "root")
+def test_an_upgraded_tool_in_usr_local_runs_again(ann, worker):
     def install(version):
         script = f"#!/bin/sh\\necho {version}\\n{RANDOM}\\n"
         worker.ok(f"cd /usr/local/bin; printf '{script}' > tool; chmod +x tool")
@@ -302,25 +301,17 @@ def test_of_the_operating_system_only_the_commands_program_is_compared(ann, work
             assert runs.expect(count, f"zg run --cache -- {command}") == "1\n"
 
     install(2)
-    for command in ["tool", "/usr/local/bin/tool"]:
+    for command in ["tool", "/usr/local/bin/tool", "./call.sh"]:
         assert runs.compare(1, f"zg run --cache -- {command}") == "2\n"
         runs.explains("the worker's /usr/local/bin/tool changed")
-    assert runs.expect(0, "zg run --cache -- ./call.sh") == "1\n"
-    assert runs.expect(1, "zg run --cache=refresh -- ./call.sh") == "2\n"
 
 
 @pytest.mark.ci
 @pytest.mark.kinds("rootless", slow=["bare"])
-def test_copy_mode_compares_the_whole_copy_and_only_the_named_paths(ann, worker):
-    worker.ok("echo 1 | tee /data/named /data/unnamed")
-    ann.write({"read.sh": f"cat /data/named /data/unnamed; {RANDOM}", "unread": ""})
-    runs = Runs(ann)
+def test_copy_mode_reuses_nothing(ann, worker):
+    ann.write({"read.sh": "cat /data/unnamed"})
+    for value in [1, 2]:
+        worker.ok(f"echo {value} > /data/unnamed")
+        assert ann.notes("zg run --cache --copy -- sh read.sh", "reuses nothing") == f"{value}\n"
 
-    for count, event, expected in [
-        (1, "true", "1\n1\n"),
-        (0, "echo 2 > /data/unnamed", "1\n1\n"),
-        (1, "echo 3 > /data/named", "3\n2\n"),
-        (1, "echo 4 > unread", "3\n2\n"),
-    ]:
-        line = f"{event}; zg run --cache --copy --input /data/named -- sh read.sh"
-        assert runs.expect(count, line) == expected
+    assert "copy mode cannot record" in ann.ok("zg explain last")

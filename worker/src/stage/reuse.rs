@@ -107,7 +107,11 @@ impl Reuse {
         cache: &JobCache,
         files: &[InputFile],
     ) -> Result<CachedJob, InputError> {
-        let earlier = self.earlier_results(cache);
+        let earlier = if job::can_reuse(&job.spec) {
+            self.earlier_results(cache)
+        } else {
+            Ok(BTreeMap::new())
+        };
         Ok(CachedJob {
             shared: self.keys(job.id).shared_key(job, files)?,
             earlier: earlier.map_err(|error| error.about("the keys of an earlier job"))?,

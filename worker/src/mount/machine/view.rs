@@ -32,6 +32,9 @@ use crate::plan::places::{in_place_directories, in_place_directory_of};
 /// Top-level directories that are in the view only where a job uses them in place.
 const UNTRACED: [&str; 3] = ["/tmp", "/var", "/run"];
 
+/// The only directory of the system that is in the view. Administrators install tools in it.
+const LOCAL_SOFTWARE: &str = "/usr/local";
+
 const READ: u32 = 0o400;
 const WRITE: u32 = 0o200;
 const EXECUTE: u32 = 0o100;
@@ -94,7 +97,8 @@ impl MachineView {
         Ok(view)
     }
 
-    /// Adds the top-level directories. Returns the top-level symlinks with their targets.
+    /// Adds the top-level directories and `LOCAL_SOFTWARE`. Returns the top-level symlinks with
+    /// their targets.
     fn add_top_level(&mut self) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
         let mut symlinks = BTreeMap::new();
         for entry in fs::read_dir("/")? {
@@ -111,6 +115,13 @@ impl MachineView {
                 self.layout.borders.insert(path.clone(), true);
                 self.layout.tops.insert(path);
             }
+        }
+
+        let local = PathBuf::from(LOCAL_SOFTWARE);
+        if local.canonicalize().is_ok_and(|real| real == local) {
+            self.layout.borders.insert(local.clone(), true);
+            self.layout.points.insert(local.clone());
+            self.layout.tops.insert(local);
         }
         Ok(symlinks)
     }
