@@ -52,6 +52,8 @@ def test_a_page_as_written(programs, page):
         enter_project(reader)
         if page == "guides/run-python-functions":
             activate_own_venv(reader, *SCIKIT_LEARN)
+        elif page == "guides/run-a-sweep":
+            reader.give(make_venv(reader.home / "venv", *SCIKIT_LEARN))
         elif page == "guides/run-snakemake":
             reader.activate(copy_venv(laptop.directory / "venv"))
 

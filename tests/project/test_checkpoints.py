@@ -191,8 +191,9 @@ def test_resume_continues_the_rows_that_are_unchanged(ann):
 
     ann.fails(f"{RUN} --param n=1,2 {sweep}")
     ann.fails(f"{RUN} --resume --param n=2 {sweep}", "its place in the table has changed")
-    ended = ann.succeeds(f"{RUN} --resume --env RATE=2 --param n=2 {sweep}")
-    assert ended.output == "1\n2\n" and "checkpoints were made before" in ended.error
+    changed = f"{RUN} --resume --env RATE=2 --param n=2"
+    ann.fails(f"{changed} {sweep}", "$RATE")
+    ann.ok(f"{changed} --keep-results {sweep}", "1\n2\n")
 
 
 @pytest.mark.ci

@@ -82,8 +82,7 @@ def test_the_example_equals_a_local_run_after_each_edit(ann, option):
     pipeline = Pipeline(ann)
 
     samples = ["north", "south", "west"]
-    first_option = "" if option == "--resume" else option
-    assert pipeline.run(first_option) == {"align": samples, "call": samples, "merge": ["all"]}
+    assert pipeline.run(option) == {"align": samples, "call": samples, "merge": ["all"]}
 
     for edit, sample in EDITS:
         ann.ok(edit)

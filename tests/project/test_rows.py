@@ -91,17 +91,14 @@ def test_a_resumed_row_runs_again_if_a_directory_in_one_of_its_cells_has_changed
 
 
 @pytest.mark.slow
-def test_a_large_directory_in_a_cell_is_compared_only_if_it_is_an_input(ann):
+def test_a_large_directory_in_a_cell_is_compared_by_what_the_row_has_seen(ann):
     ann.ok("mkdir big; cd big; seq 10000 | xargs touch; echo 1 > x")
-    line = "zg run -k --param s=a,b --param dir=big --shell 'cat {dir}/x'"
+    line = "zg run -k --resume --param s=a,b --param dir=big --shell 'cat {dir}/x'"
     ann.ok(line, "1\n1\n")
 
-    error = ann.succeeds(f"{line} --resume").error
-    assert error.count("big is too large") == 1 and "--input '{dir}'" in error, error
-
-    line += " --resume --input '{dir}'"
+    ann.notes(line, "2 of 2")
     ann.ok(f"echo 2 > big/x; {line}", "2\n2\n")
-    ann.ok(f"echo 3 > big/x; {line}", "3\n3\n")
+    ann.ok(f"echo 3 > big/x; {line} --input '{{dir}}'", "3\n3\n")
 
 
 @pytest.mark.slow

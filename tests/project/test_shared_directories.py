@@ -67,13 +67,13 @@ def test_a_moved_row_runs_again_if_its_standard_input_has_its_number(ann):
 
 
 @pytest.mark.slow
-def test_a_resumed_job_warns_if_an_input_that_is_used_in_place_has_changed(ann):
+def test_a_resumed_job_is_refused_if_an_input_that_is_used_in_place_has_changed(ann):
     line = "zg run --param a=x --input /data/ref.txt -- cat /data/ref.txt"
     ann.ok(f"echo 1 > /data/ref.txt; {line}", "1\n")
     resume = line.replace("run", "run --resume")
     assert "warning" not in ann.succeeds(resume).error
 
-    ann.notes(f"echo 22 > /data/ref.txt; {resume}", "1 of 1", "before /data/ref.txt changed")
+    ann.fails(f"echo 22 > /data/ref.txt; {resume}", "changed since", "/data/ref.txt")
 
 
 def test_a_job_from_the_shared_home_runs_in_place(ann, kind):

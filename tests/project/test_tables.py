@@ -175,12 +175,12 @@ def test_fix_the_script_and_continue(ann):
     ann.ok("sed -i '2d; s/old/new/' work.sh")
     ann.fails("zg job resubmit first.failed --wait", "--resume", "3 failed")
     ann.ok("zg job ls last | wc -l", "297\n")
-    ann.fails("zg run --resume --each-line rows -- true", "its command was", "--resume=")
+    ann.fails(f"zg run --resume {command}", "changed since", "work.sh", "--keep-results")
 
     expected = "".join(
         f"{number} {'new' if number % 100 == 7 else 'old'}\n" for number in range(1, 301)
     )
-    ann.ok(f"zg run --resume -k --name whole {command}", expected)
+    ann.ok(f"zg run --resume=last --keep-results -k --name whole {command}", expected)
     ann.ok(
         "zg job forget $(zg --json job list --all | grep -o '\"number\":[0-9]*' | cut -d: -f2 "
         "| tail -3 | head -2 | paste -sd,)"
@@ -202,46 +202,46 @@ def test_a_resumed_job_reruns_the_rows_whose_files_have_changed(ann):
 
     ann.write({"in/0": "0\n", "in/a": "100\n", "in/b": "2\n", "in/c": "3\n", "code": "new"})
     expected = "0\nnew100\nnew2\nnew3\nold"
-    assert ann.notes(f"zg run --resume {command}", "1 of 4", "in/a has changed") == expected
+    kept = f"zg run --resume --keep-results {command}"
+    assert ann.notes(kept, "1 of 4", "in/a has changed") == expected
     assert ann.notes(f"zg run --resume {command}", "4 of 4") == expected
 
 
 @pytest.mark.slow
-def test_a_resumed_job_warns_if_an_input_is_a_symlink_that_was_switched(ann):
+def test_a_resumed_job_refuses_an_input_that_is_a_symlink_that_was_switched(ann):
     ann.write({"v1/ref": "1", "v2/ref": "2"})
-    line = "--cache --input current/ref -- cat current/ref"
+    line = "--input current/ref -- cat current/ref"
     ann.ok(f"ln -s v1 current; zg run {line}", "1")
 
-    unchanged = ann.succeeds(f"zg run --resume {line}").error
-    assert "changed" not in unchanged and "--cache does not check" in unchanged
-    ann.notes(f"ln -sfn v2 current; zg run --resume {line}", "current/ref changed")
+    ann.notes(f"zg run --resume {line}", "1 of 1")
+    ann.fails(f"ln -sfn v2 current; zg run --resume {line}", "changed since", "current/ref")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "now", "changed"),
     [
-        ("--stdin i", "--stdin i", "standard input"),
+        ("--stdin i", "--stdin i", "i, standard input"),
         ("--input i", "--input i", "i"),
         ("--input d", "--input d", "d/i"),
         ("--no-input --input d", "--no-input --input d", "d/i"),
         ("--input i:x", "--input same/i:x", None),
-        ("--input same/i:x", "--input i:x", "x"),
+        ("--input same/i:x", "--input other/i:x", "x"),
         ("--input same", "--input same", None),
         ("--no-input --input same", "--no-input --input same", None),
         ("--env 'V=1{a}'", "--env 'V=2{a}'", "$V"),
         ("--output p", "--output q", "--output"),
     ],
 )
-def test_a_resumed_job_warns_of_changes_that_concern_all_chunks(ann, before, now, changed):
-    ann.write({"i": "1", "d/i": "1", "same/i": "1"})
+def test_a_resumed_job_lists_the_changes_that_concern_all_chunks(ann, before, now, changed):
+    ann.write({"i": "1", "d/i": "1", "same/i": "1", "other/i": "2"})
     ann.ok(f"zg run --param a=x {before} -- touch p q")
-    ann.write({"i": "2", "d/i": "2", "same/i": "1"})
+    if before == now and changed:
+        ann.write({"d/i" if "d" in before.split() else "i": "2"})
 
     ended = ann.run(f"zg run --resume --param a=x {now} -- touch p q")
-    assert ended.code == 0, ended
-    assert (f"before {changed} changed" if changed else "1 of 1") in ended.error
-    assert ("warning" in ended.error) == bool(changed), ended
+    assert (ended.code != 0) == bool(changed), ended
+    assert (f": {changed}. " if changed else "1 of 1") in ended.error, ended
 
 
 @pytest.mark.ci
@@ -260,7 +260,7 @@ def test_a_resumed_job_compares_the_contents_of_a_rows_directory(ann, options):
     ann.ok(line)
 
     ann.write({"in/a/deep/x": "9\n", "in/b/deep/x": "2\n", "in/c/deep/y": "4\n"})
-    assert ann.notes(f"{line} --resume", "1 of 3", "in/a has changed") == "9\n2\n3\n4\n"
+    assert ann.notes(f"{line} --resume", "1 of 3") == "9\n2\n3\n4\n"
     assert ann.notes(f"{line} --resume", "3 of 3") == "9\n2\n3\n4\n"
     ann.ok(line, "9\n2\n3\n4\n")
 
@@ -275,22 +275,23 @@ def test_a_resumed_job_compares_the_contents_of_a_rows_directory(ann, options):
     ],
 )
 def test_a_resumed_job_compares_the_selected_results_of_another_job(ann, form):
-    maker = "zg run --name maker --param a=x --shell 'date +%N > log; cat value > o'"
+    maker = "zg run --name maker --param a=x --shell 'date +%N > log; cat > o' --stdin ../value"
     reader = f"zg run --param a=x --input '{form}:in' --shell 'find -L in -type f | xargs cat'"
-    ann.ok(f"echo 1 > value; {maker}; {reader}", "1\n")
+    ann.ok(f"echo 1 > ../value; {maker}; {reader}", "1\n")
 
     assert ann.notes(f"{maker}; {reader} --resume", "1 of 1") == "1\n"
-    ann.write({"value": "2\n"})
+    ann.write({"../value": "2\n"})
     assert ann.notes(f"{maker}; {reader} --resume", "0 of 1", "its input in") == "2\n"
 
 
 @pytest.mark.slow
-def test_a_resumed_array_warns_if_its_size_or_command_has_changed(ann):
+def test_a_resumed_array_is_refused_if_its_size_or_command_has_changed(ann):
     ann.ok("zg run --array 1-2 -- true")
 
     assert "warning" not in ann.succeeds("zg run --resume --array 1-2 -- true").error
-    ann.notes("zg run --resume --array 1-3 -- true", "2 of 3", "before $ZG_CHUNK_COUNT changed")
-    ann.notes("zg run --resume=last --array 1-3 -- echo", "3 of 3", "before the command changed")
+    ann.fails("zg run --resume --array 1-3 -- true", "the size of the array")
+    ann.fails("zg run --resume=last --array 1-2 -- echo", "the command")
+    ann.notes("zg run --resume --array 1-2 -- echo", "nothing to keep")
 
 
 @pytest.mark.ci
@@ -319,9 +320,9 @@ def test_a_resumed_job_finds_its_rows_by_their_values(ann):
     ann.ok("zg run -- true; echo again > fixed")
 
     expected = "a0 again\na1\na2 again\na3\nb0 again\nb1\nb2 again\nb3\n"
-    line = f"zg run -k --resume --param k=a,b --param s=0-3 {script}"
+    line = f"zg run -k --resume --keep-results --param k=a,b --param s=0-3 {script}"
     assert ann.notes(line, "4 of 8 chunks have finished") == expected
-    line = f"zg run --resume --param other=1 --param k=a --param s=1 {script}"
+    line = "zg run --resume=last --param s=1 -- true"
     ann.fails(line, "its columns are [k, s]")
 
     # `$ZG_CHUNK` stays the same when a row moves.
@@ -353,15 +354,15 @@ shell = "cat append/*/b > all"
 def test_a_resumed_graph_reruns_one_chunk_of_each_stage_for_a_changed_sample(ann):
     def resume(code, *kept):
         ann.write({"code": f"{code}\n"})
-        error = ann.succeeds("zg run --file pipeline.toml --resume --get out --force").error
+        line = "zg run --file pipeline.toml --resume --keep-results --get out --force"
+        error = ann.succeeds(line).error
         assert tuple(re.findall(r"\d+ of \d+(?= chunks have)", error)) == kept, error
         return ann.ok("cat out/sum/all").splitlines()
 
     sheet = "sample,reads,label\n{}b,in/b,x\nc,in/c,{}\n"
     ann.write({"pipeline.toml": PIPELINE, "sheet.csv": sheet.format("", "x"), "code": "0\n"})
     ann.write({"in/a": "A\n", "in/b": "B\n", "in/c": "C\n"})
-    ann.fails("zg run --file pipeline.toml --resume", "no graph 'pipeline'")
-    ann.ok("zg run --file pipeline.toml")
+    ann.notes("zg run --file pipeline.toml --resume", "nothing to keep")
 
     # A sample is added in front, then one is replaced, and then a cell is corrected.
     ann.write({"sheet.csv": sheet.format("a,in/a,x\n", "x")})

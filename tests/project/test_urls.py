@@ -155,7 +155,7 @@ def test_the_urls_of_a_row_are_files_which_each_worker_fetches_once(ann, origin,
     ann.ok(resumed)
     assert "changed" not in ann.succeeds(f"{resumed} --resume").error
     origin.files["/one/b"] = b"new"
-    ann.notes(f"{resumed} --resume", f"made before {origin.url}/one/b")
+    ann.fails(f"{resumed} --resume", "changed since", f"{origin.url}/one/b")
     origin.files["/one/b"] = b"one/b\n"
 
     dry = f"zg run --dry-run --param x={origin.url}/one/a --input {{x}} -- cat {{x}}"

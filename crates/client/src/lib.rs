@@ -19,6 +19,7 @@ mod output;
 pub mod report;
 pub mod request;
 pub mod results;
+pub mod study;
 
 pub use cluster::Cluster;
 pub use connection::{Connection, OnProgress, OnWaiting, Pacing, Patience, Position};
@@ -34,7 +35,9 @@ pub use jobs::graph::{GraphDraft, Resumption};
 pub use jobs::input_files::{FileContents, SeenFile, SentFiles, first_difference};
 pub use jobs::rerun::{Rerun, resubmit_command};
 pub use jobs::resume::NotResumable;
-pub use jobs::selector::{ChunkSelector, JobSelector, Selector, array_text, split_job};
+pub use jobs::selector::{
+    ChunkSelector, JobSelector, RowSelector, Selector, array_text, split_job,
+};
 pub use jobs::stored_project::StoredProject;
 pub use jobs::submit::Submitted;
 pub use jobs::table::LoadedTable;

@@ -18,5 +18,5 @@ pub mod table;
 
 pub use listing::{PartialOutputChoice, ResultEntry, ResultPages, result_pages};
 pub use names::ResultDirectoryNames;
-pub use selection::{Selection, results_parser};
+pub use selection::{ResultsOfJob, SelectedResults, Selection, results_parser};
 pub use selector::ResultSelector;

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use axum::http::header::CONTENT_DISPOSITION;
 use client::request::{GraphJob, GraphRequest, Referents};
+use client::study::Versions;
 use client::{
     ClientError, Connection, FollowedOutput, GraphDraft, JobDraft, JobRequest, OutputCursor,
     PartialOutputChoice, ReadOutcome, Rerun, ResultPages, ResultSelector, Streams, Submitted, json,
@@ -265,38 +266,60 @@ fn first_index(job: &JobRecord, call: &Call) -> Result<u32, Problem> {
 
 pub fn table(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = job(connection, call)?;
-    let offset = call.number("offset")?.min(job.counts.total()) as usize;
+    let offset = call.number("offset")? as usize;
     let count = match call.query.get("count") {
-        Some(_) => call.number("count")?.min(job.counts.total()) as usize,
+        Some(_) => call.number("count")? as usize,
         None => usize::MAX,
     };
 
     let is_descending = call.flag("descending")?;
-    let mut table;
-    if let Some(column) = call.query.get("sort") {
-        let chunks = connection.chunks(job.job)?;
-        table = connection.result_table(vec![(job.clone(), chunks)])?;
+    let has_details = call.flag("details")?;
+    let is_study = call.flag("study")?;
+    if is_study && has_details {
+        return Err(Problem::field("details", "a study has no details"));
+    }
+    let latest = match call.query.get("latest").map(String::as_str) {
+        None => None,
+        Some("none") => Some(None),
+        Some(numbers) => {
+            let numbers = ArraySpec::parse(numbers);
+            Some(Some(
+                numbers.map_err(|error| Problem::field("latest", error))?,
+            ))
+        }
+    };
+
+    let sort = call.query.get("sort");
+    let is_whole = sort.is_some() || is_study;
+    let parts = if is_study {
+        connection.study_rows(&job, Versions::Newest)?
+    } else {
+        let (first, limit) = if is_whole {
+            (0, usize::MAX)
+        } else {
+            (offset, count)
+        };
+        let chunks = chunks_at(connection, &job, first, limit)?;
+        vec![connection.plain_rows(job.clone(), chunks)?]
+    };
+
+    let mut table = connection.result_table(parts)?;
+    connection.add_latest_lines(&mut table, |row| {
+        let has_row = |numbers: &ArraySpec| numbers.index(row.number).is_some();
+        latest
+            .as_ref()
+            .is_none_or(|numbers| numbers.as_ref().is_some_and(has_row))
+    });
+    if let Some(column) = sort {
         table.sort(column, is_descending)?;
+    }
+    if is_whole {
         table.rows.drain(..offset.min(table.rows.len()));
         table.rows.truncate(count);
-    } else {
-        let chunks = chunks_at(connection, &job, offset, count)?;
-        table = connection.result_table(vec![(job.clone(), chunks)])?;
-    }
-
-    match call.query.get("latest").map(String::as_str) {
-        None => connection.add_latest_lines(&mut table.rows),
-        Some("none") => {}
-        Some(numbers) => {
-            let numbers =
-                ArraySpec::parse(numbers).map_err(|error| Problem::field("latest", error))?;
-            let rows = table.rows.iter_mut();
-            connection.add_latest_lines(rows.filter(|row| numbers.index(row.number).is_some()));
-        }
     }
 
     let mut chunks = Vec::new();
-    if call.flag("details")? {
+    if has_details {
         chunks.extend(table.rows.iter().map(|row| row.chunk.clone()));
     }
     reply::json(json::ResultTableJson {

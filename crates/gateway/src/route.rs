@@ -225,6 +225,7 @@ static JOBS: &[Route] = &[
         optional("offset", NUMBER, "Number of rows to skip"),
         optional("count", NUMBER, "Number of rows. Default: all. Without sort, the columns cover only the returned rows"),
         optional("details", Flag, "Also return the chunk of each row"),
+        optional("study", Flag, "Also return the rows of the jobs that this job has resumed and left out"),
         optional("latest", Text, "The running chunks whose latest line is fetched, such as 1-3,7, or none. Default: all"),
     ])
     .returns(derived::<ResultTableJson>())

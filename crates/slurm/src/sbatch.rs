@@ -100,7 +100,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let draft = draft::prepare(
         &mut connection,
         request,
-        None,
+        &Default::default(),
         Caller::Slurm,
         &context.zg.output,
     )?

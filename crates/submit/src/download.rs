@@ -16,11 +16,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use client::Connection;
-use client::jobs::selection::parts_of;
 use client::report::{Failure, Notes, title_of};
-use client::results::{Selection, missing};
+use client::results::{ResultsOfJob, SelectedResults, missing};
 use wire::path::as_path;
-use wire::record::JobRecord;
 
 pub use check::check_target;
 use directory::LocalResults;
@@ -56,27 +54,35 @@ pub struct Summary {
     pub left_out: BTreeSet<PathBuf>,
 }
 
-/// Copies the selected results of `found`, which is a job or a graph, to a directory. By default,
-/// the directory is named after the job.
+/// Copies the selected results to a directory. By default, it is named after the job.
 pub fn download(
     connection: &mut Connection,
     notes: &dyn Notes,
-    selection: &Selection,
-    found: &JobRecord,
+    selected: &SelectedResults,
     mut directory: Option<PathBuf>,
     options: DownloadOptions,
 ) -> Result<Downloaded, Failure> {
-    let parts = parts_of(connection, found)?;
+    let SelectedResults {
+        found,
+        selection,
+        parts,
+    } = selected;
+    let typed = directory.clone();
     let mut listings = Vec::new();
-    for (job, below) in &parts {
-        let mut pages = selection.pages(connection, notes, job)?;
-        if let Some(path) = &mut directory {
+    for part in parts {
+        let ResultsOfJob { job, below, .. } = part;
+        let mut pages = part.selection.pages(connection, notes, job)?;
+        if let Some(table) = &part.table {
+            pages.names.set_table(table.clone())?;
+        }
+        if let Some(path) = &typed {
             let prefix = as_path(pages.names.take_template(path.as_os_str().as_bytes()));
-            *path = if prefix == Path::new("") {
-                ".".into()
+            let prefix = if prefix.is_empty() {
+                Path::new(".")
             } else {
-                prefix.into()
+                prefix
             };
+            directory = Some(prefix.into());
         }
         if pages.names.has_template() && below.is_some() {
             return Err(check::template_for_graph());
@@ -84,7 +90,7 @@ pub fn download(
         if !selection.results.is_single() || pages.names.has_template() {
             pages.names.check(options.merge)?;
         }
-        listings.push((job, below, pages));
+        listings.push((part, pages));
     }
 
     let mut local = LocalResults::new(connection, found, directory, options)?;
@@ -106,7 +112,8 @@ pub fn download(
     let mut progress = notes.transfer_progress(connection.clock());
     let mut total = 0;
     let mut merged = MergedResults::default();
-    for (job, below, mut pages) in listings {
+    for (part, mut pages) in listings {
+        let ResultsOfJob { job, below, .. } = part;
         local.check_source(connection, job)?;
         let mut count = 0;
         while let Some(mut page) = pages.next(connection)? {
@@ -126,7 +133,7 @@ pub fn download(
             }
         }
 
-        if selection.is_whole() && pages.damaged.is_empty() {
+        if selection.is_whole() && part.selection.is_whole() && pages.damaged.is_empty() {
             local.remove_stale(
                 job,
                 as_path(below.as_deref().unwrap_or_default()),
@@ -134,7 +141,7 @@ pub fn download(
             )?;
         }
 
-        if count == 0 && below.is_none() {
+        if count == 0 && below.is_none() && parts.len() == 1 {
             local.note_omissions(notes);
             let exit = missing::report(
                 notes,
@@ -178,7 +185,8 @@ pub fn download(
         summary = Some(local.summary());
     }
     if exit == 0 && selection.is_whole() {
-        connection.mark_downloaded(parts.iter().map(|(job, _)| job))?;
+        let whole = parts.iter().filter(|part| part.selection.is_whole());
+        connection.mark_downloaded(whole.map(|part| &part.job))?;
     }
     Ok(Downloaded { exit, summary })
 }

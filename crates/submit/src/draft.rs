@@ -15,25 +15,21 @@ mod complete;
 mod copy_consent;
 pub mod graph_file;
 mod inputs;
+mod local_files;
 mod observe;
 mod upload;
 mod worker_data;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use client::admin::usage::largest_jobs;
 use client::report::{Failure, Notes};
 use client::request::{Referents, StoredSource, Text};
-use client::{
-    Connection, GraphDraft, JobDraft, JobRequest, LoadedTable, SentFiles, Staged, Submitted,
-    stage_reader,
-};
+use client::{Connection, GraphDraft, JobRequest, LoadedTable, Staged, Submitted};
 use content::Source;
-use job::{ObjectList, without_dots};
-use wire::job::{InputRole, TablePart};
+use job::ObjectList;
 use wire::path::RelativePath;
 use wire::{ErrorCode, FileAddress, limit};
 
@@ -41,13 +37,23 @@ use crate::environment::consent;
 use crate::local::program::Program;
 use crate::local::script;
 use crate::mode::{Caller, Mode, Submission, has_project_dir};
-use crate::resume::{self, Fingerprints};
+use crate::resume::{self, LocalFiles, NewJobs, Resume, StagePlan};
 use crate::select::{ObservedJob, Selection, select};
 use crate::surroundings::Here;
 use crate::url::Import;
 use crate::workspace::sharing::Sharing;
 use build::Additions;
 pub use complete::with_followed_chunks;
+
+/// The options that concern a submission as a whole.
+#[derive(Clone, Debug, Default)]
+pub struct PrepareOptions {
+    pub resume: Option<Resume>,
+    /// The files that define the jobs, such as the script that submits them.
+    pub sources: Vec<PathBuf>,
+    /// If true, the jobs are only planned, and their files are not stored.
+    pub is_dry_run: bool,
+}
 
 /// Jobs whose files are stored.
 pub struct PreparedJobs {
@@ -60,6 +66,8 @@ pub struct PreparedJobs {
     pub imports: Vec<Submitted>,
     /// The destinations of the jobs' results, by job index.
     pub gets: BTreeMap<usize, ResultTarget>,
+    /// For each job, which of its chunks run.
+    pub plans: Vec<StagePlan>,
 }
 
 impl Default for PreparedJobs {
@@ -70,6 +78,7 @@ impl Default for PreparedJobs {
             notes: Vec::new(),
             imports: Vec::new(),
             gets: BTreeMap::new(),
+            plans: Vec::new(),
         }
     }
 }
@@ -98,8 +107,10 @@ struct DraftBuilder<'a> {
     tables: Vec<(Source, Staged)>,
     /// The content of this process's standard input, if a job needs it.
     stdin: Option<(Source, Staged)>,
-    /// For each job, the workspace paths of the local files that `--input` names for all chunks.
-    named: Vec<Vec<PathBuf>>,
+    /// For each job, what `--resume` compares of its files.
+    local_files: Vec<LocalFiles>,
+    /// The files that the tables and the jobs were read from.
+    sources: Vec<PathBuf>,
     /// What the workers have in common with this computer, once a job has needed it.
     sharing: Option<Sharing>,
     /// The jobs that import URLs.
@@ -110,17 +121,17 @@ struct DraftBuilder<'a> {
     worker_data: worker_data::WorkerData,
 }
 
-/// Builds the job of a request, and stores its files. `resume` is the value of `--resume`.
+/// Builds the job of a request, and stores its files.
 pub fn prepare(
     connection: &mut Connection,
     request: JobRequest,
-    resume: Option<&str>,
+    options: &PrepareOptions,
     caller: Caller,
     notes: &dyn Notes,
 ) -> Result<PreparedJobs, Failure> {
     let mut builder = DraftBuilder::new(connection, caller, notes);
     builder.add(with_script_options(request, notes)?)?;
-    builder.finish(resume)
+    builder.finish(options)
 }
 
 /// Checks the program of a request. If it is a local script, adds the options in its `#ZG` lines.
@@ -180,7 +191,8 @@ impl<'a> DraftBuilder<'a> {
             trees: Vec::new(),
             tables: Vec::new(),
             stdin: None,
-            named: Vec::new(),
+            local_files: Vec::new(),
+            sources: Vec::new(),
             sharing: None,
             imports: Vec::new(),
             objects: ObjectList::default(),
@@ -215,7 +227,14 @@ impl<'a> DraftBuilder<'a> {
 
         let mut draft = self.connection.draft(&definition, &mut self.referents)?;
         draft.spec.inputs.has_live_files = mode.has_live_files(&request, &selection.project);
-        self.add_fingerprints(&mut draft, job, &selection)?;
+        let local_files = self.add_fingerprints(&mut draft, job, &selection)?;
+        self.local_files.push(local_files);
+        self.sources.extend_from_slice(&rows.files);
+        if draft.spec.cache.is_some() && !job::can_reuse(&draft.spec) {
+            self.add_note(
+                "--cache reuses nothing in copy mode, which cannot record what a program reads",
+            );
+        }
 
         if let Some(to) = request.get {
             let is_merged = request.merge;
@@ -273,90 +292,57 @@ impl<'a> DraftBuilder<'a> {
             .extend(self.stage_trees(request, selection)?);
 
         for note in notes {
-            let line = format!("zg: {note}");
-            if !self.prepared.notes.contains(&line) {
-                self.prepared.notes.push(line);
-            }
+            self.add_note(&note);
         }
         Ok(additions)
     }
 
-    /// Records the files and URLs of single rows, and the inputs that no layer describes, so that
-    /// `--resume` can tell which have changed.
-    fn add_fingerprints(
-        &mut self,
-        draft: &mut JobDraft,
-        job: ObservedJob<'_>,
-        selection: &Selection,
-    ) -> Result<(), Failure> {
-        let here = &job.surroundings.here.path;
-        let mut compared = resume::files_in_cells(job.rows, here)?;
-        compared.extend(selection.in_place.iter().map(|path| path.0.clone()));
-
-        let mut named = Vec::new();
-        for input in &job.inputs.local {
-            let typed = here.join(&input.path);
-            match input.path.canonicalize().ok().filter(|_| input.is_unplaced) {
-                Some(real) if real == without_dots(&typed) => named.push(real),
-                // A symlink may lead elsewhere next time, so its path gets a fingerprint.
-                Some(real) => {
-                    compared.insert(typed.as_os_str().as_bytes().to_vec());
-                    named.extend([typed, real]);
-                }
-                None => named.push(here.join(&input.to)),
-            }
+    fn add_note(&mut self, note: &str) {
+        let line = format!("zg: {note}");
+        if !self.prepared.notes.contains(&line) {
+            self.prepared.notes.push(line);
         }
-        self.named.push(named);
-
-        if draft
-            .spec
-            .input_with(InputRole::Table(TablePart::Fingerprints))
-            .is_some()
-        {
-            return Ok(());
-        }
-        if compared.is_empty() && draft.spec.project.chunk_inputs.is_empty() {
-            return Ok(());
-        }
-
-        let files = SentFiles::new(&draft.spec, LoadedTable::default(), |position| {
-            let mut trees = self.trees.iter().map(|read| &read.tree);
-            let found = trees.find(|tree| tree.staged().file == draft.inputs[position]);
-            Ok(found.map(|tree| tree.tree().clone()))
-        })?;
-        let fingerprints = Fingerprints::find(job.rows, compared, &files, &self.objects)?;
-
-        let (content, staged) = stage_reader(&fingerprints.encode()[..])?;
-        draft.add_input(staged, InputRole::Table(TablePart::Fingerprints).path());
-        self.tables.push((content, staged));
-        Ok(())
     }
 
-    /// Stores the files of the jobs, submits their imports, and returns the jobs. They take over
-    /// results of the job or graph that `resume` selects. An empty word selects the newest matching
-    /// one.
-    fn finish(mut self, resume: Option<&str>) -> Result<PreparedJobs, Failure> {
-        let graph = &self.prepared.graph;
-        let earlier = match resume {
-            Some(word) => resume::find_earlier(self.connection, self.notes, word, graph)?,
-            None => Vec::new(),
-        };
-        for warning in self.connection.check_machine_names(&graph.jobs)? {
+    /// Decides what the jobs take over from earlier ones, stores their files, submits their imports,
+    /// and returns the jobs.
+    fn finish(mut self, options: &PrepareOptions) -> Result<PreparedJobs, Failure> {
+        for warning in self
+            .connection
+            .check_machine_names(&self.prepared.graph.jobs)?
+        {
             self.notes.warn(&warning);
+        }
+
+        self.sources.extend_from_slice(&options.sources);
+        let trees = self
+            .trees
+            .iter()
+            .map(|read| (read.tree.staged().file, read.tree.tree()));
+        let new = NewJobs {
+            tables: &self.prepared.tables,
+            files: &self.local_files,
+            trees: &trees.collect(),
+            imports: &self.imports,
+            sources: &self.sources,
+            is_dry_run: options.is_dry_run,
+        };
+        let graph = &mut self.prepared.graph;
+        self.prepared.plans = match &options.resume {
+            Some(resume) => resume::apply(self.connection, self.notes, resume, graph, new)?,
+            None => Vec::from_iter(
+                graph
+                    .jobs
+                    .iter()
+                    .map(|job| StagePlan::of_all(job, "--resume is not given")),
+            ),
+        };
+        if options.is_dry_run {
+            return Ok(self.prepared);
         }
 
         self.upload()
             .map_err(|failure| self.with_largest_jobs(failure))?;
-        self.prepared.graph.resumed = resume::decide(
-            self.connection,
-            self.notes,
-            earlier,
-            &mut self.prepared.graph.jobs,
-            &self.prepared.tables,
-            &self.named,
-            &self.imports,
-        )?;
-
         for Import { draft, summary, .. } in &self.imports {
             let submitted = self.connection.submit(draft)?;
             self.notes

@@ -8,7 +8,7 @@ pub mod draft;
 pub mod environment;
 pub mod local;
 mod mode;
-mod resume;
+pub mod resume;
 mod select;
 mod surroundings;
 pub mod table;

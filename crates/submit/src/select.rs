@@ -31,6 +31,7 @@ use crate::workspace::records::WorkspaceRecord;
 use chunk_files::ChunkFiles;
 pub use chunk_files::row_with_paths;
 use command_paths::CommandPaths;
+pub(crate) use command_paths::{NamedWords, path_of_word, words};
 
 /// If a cached job uses more inputs in place, it names the directories of the files instead.
 const IN_PLACE_INPUTS_MAX: usize = 64;
@@ -75,6 +76,7 @@ pub(crate) struct Selection {
     pub is_git_index_stale: bool,
     /// See `CommandPaths::is_program_unknown`.
     pub is_program_unknown: bool,
+    pub words: NamedWords,
 }
 
 /// All local files that a job names.
@@ -112,6 +114,7 @@ pub(crate) fn select(job: ObservedJob<'_>, notes: &dyn Notes) -> Result<Selectio
     selection.trees.retain(|tree| !tree.set.is_empty());
     selection.urls = files.chunks.urls;
     selection.is_program_unknown = files.command.is_program_unknown;
+    selection.words = files.command.words;
 
     let project = &mut selection.project;
     project.program = files.command.program_to_run;

@@ -483,8 +483,33 @@ def test_spawned_calls_outlive_their_program():
     subprocess.run([sys.executable, "-c", program], check=True)
     assert ziggurat.job("sweep").results() == [{"square": n * n} for n in range(6)]
 
+    rows = ziggurat.job("sweep").table()
+    assert [(row["item"], row["value.square"]) for row in rows] == [(n, n * n) for n in range(6)]
+
+    job = ziggurat.spawn(lambda n: 1 / n, [1, 0])
     with pytest.raises(ZeroDivisionError):
-        ziggurat.spawn(lambda n: 1 / n, [1, 0]).results()
+        job.results()
+    value, error = job.results(return_exceptions=True)
+    assert value == 1 and isinstance(error, ZeroDivisionError)
+    assert job.table()[1]["last_line"].startswith("ZeroDivisionError")
+
+
+def test_a_study_grows_from_python():
+    def submit(values, **options):
+        command = ["sh", "-c", "date +%N"]
+        job = ziggurat.Client().submit(command, name="grows", param=f"x={values}", **options)
+        job.wait()
+        return job
+
+    first = submit("1,2", resume=True).table()
+    second = submit("2,3", resume=True)
+    assert second.table()[0]["last_line"] == first[1]["last_line"]
+    assert [row["left_out"] for row in second.table(study=True)] == [True, False, False]
+
+    with pytest.raises(ziggurat.ZigguratError, match="RATE"):
+        submit("2", resume=True, env={"RATE": "1"})
+    assert submit("2", resume=second, env={"RATE": "1"}, keep_results=True).log() == second.log()
+    assert submit("4", cache=True).log() == submit("4", cache=True).log()
 
 
 def test_a_canceled_call_never_runs():

@@ -2,13 +2,67 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use content::tree::Tree;
 use wire::FileId;
-use wire::job::{Input, InputRole};
+use wire::job::{HostAccess, Input, InputRole, JobSpec};
 use wire::path::RelativePath;
 
 use crate::escape::printable;
 use crate::report::Failure;
 use crate::{ClientError, Connection, JobDraft, SentFiles, first_difference};
+
+/// The trees and layers of a job that has not been submitted.
+pub type LocalTrees<'a> = BTreeMap<FileId, &'a Tree<Vec<u8>>>;
+
+/// The name of the change if two jobs have different commands.
+pub const COMMAND: &str = "the command";
+
+/// The options in the key of `--cache` that differ, except for those that describe the workspace.
+pub fn changed_options(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
+    let before = &earlier.spec;
+    let now = &new.spec;
+    let sandbox_of = |spec: &JobSpec| HostAccess {
+        writable: None,
+        ..spec.host.clone()
+    };
+
+    let parts = [
+        (
+            before.command.arguments != now.command.arguments
+                || before.command.replace != now.command.replace
+                || before.command.is_noop != now.command.is_noop
+                || earlier.program != new.program,
+            COMMAND,
+        ),
+        (
+            before.command.secrets != now.command.secrets,
+            "the names of the secrets",
+        ),
+        (before.outputs.patterns != now.outputs.patterns, "--output"),
+        (before.project.is_copy != now.project.is_copy, "--copy"),
+        (
+            before.project.workspace.is_some() != now.project.workspace.is_some(),
+            "whether the job has a workspace",
+        ),
+        (
+            before.command.submit_dir != now.command.submit_dir && now.project.workspace.is_some()
+                || before.project.project_dir != now.project.project_dir,
+            "the path of the project directory",
+        ),
+        (
+            before.project.program != now.project.program,
+            "the path of the program",
+        ),
+        (sandbox_of(before) != sandbox_of(now), "the sandbox"),
+        (
+            before.table.is_empty() && before.array.count() != now.array.count(),
+            "the size of the array",
+        ),
+    ];
+
+    let changed = parts.into_iter().filter(|(has_changed, _)| *has_changed);
+    changed.map(|(_, name)| name.to_owned()).collect()
+}
 
 /// The environment variables that differ, as `$NAME`.
 pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
@@ -31,11 +85,12 @@ pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
 }
 
 /// The first path among the shared inputs outside the workspace whose content or mode differs. The
-/// files of both jobs must be stored.
+/// files of both jobs must be stored, except for the trees in `local`.
 pub fn changed_input(
     connection: &mut Connection,
     earlier: &JobDraft,
     new: &JobDraft,
+    local: &LocalTrees<'_>,
 ) -> Result<Option<String>, Failure> {
     let inputs = |draft: &JobDraft| -> BTreeMap<RelativePath, (FileId, Input)> {
         let all = draft.inputs.iter().zip(&draft.spec.inputs.files);
@@ -70,9 +125,12 @@ pub fn changed_input(
             InputRole::Mount(path) => path.as_os_str().as_encoded_bytes(),
             _ => path.as_bytes(),
         };
-        let [old, tree] =
-            [earlier, new].map(|draft| unless_gone(connection.input_tree(draft, path)));
-        let changed = match old?.flatten().zip(tree?.flatten()) {
+        let old = unless_gone(connection.input_tree(earlier, path))?.flatten();
+        let tree = match now.get(path).and_then(|(file, _)| local.get(file)) {
+            Some(tree) => Some(Tree::clone(tree)),
+            None => unless_gone(connection.input_tree(new, path))?.flatten(),
+        };
+        let changed = match old.zip(tree) {
             // Trees also differ if only their timestamps do.
             Some((old, tree)) => first_difference(
                 &SentFiles::of_tree(&old, shown),

@@ -78,12 +78,12 @@ impl Connection {
         let of_state = |state| chunks.iter().filter(move |chunk| chunk.state == state);
         let total = of_state(ChunkState::Failed).count();
         let examined = sample(of_state(ChunkState::Failed).collect());
-        let lines = self.last_line_of_each(&examined).unwrap_or_default();
+        let ends = self.output_ends(&examined).unwrap_or_default();
         let table = self.table_of(job).unwrap_or_default();
 
         let mut by_error = BTreeMap::<(String, String), Vec<Failed<'_>>>::new();
         for (position, chunk) in examined.iter().enumerate() {
-            let line = lines.get(position).cloned().and_then(Result::ok).flatten();
+            let line = ends.get(position).and_then(|end| end.line.clone().ok()?);
             let line = line.unwrap_or_default();
             let error = if has_own_error(chunk) {
                 mask::masked(&line)

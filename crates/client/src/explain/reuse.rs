@@ -14,7 +14,7 @@ use wire::result::ChunkResult;
 use wire::stream::ClientStdin;
 use wire::{ChunkState, Hash};
 
-use super::difference::{changed_input, changed_variables, unless_gone};
+use super::difference::{changed_input, changed_options, changed_variables, unless_gone};
 use crate::escape::printable;
 use crate::jobs::selection::find_chunk;
 use crate::report::Failure;
@@ -55,6 +55,7 @@ impl Reuse {
             return Ok(None);
         };
         let cache = draft.spec.cache.clone().unwrap_or_default();
+        let can_reuse = job::can_reuse(&draft.spec);
 
         let mut chunks = Vec::new();
         find_chunk(connection, job, |chunk| {
@@ -70,6 +71,7 @@ impl Reuse {
         let earlier = cache
             .earlier
             .first()
+            .filter(|_| can_reuse)
             .map(|id| unless_gone(connection.job_by_id(*id)))
             .transpose()?
             .flatten();
@@ -82,6 +84,7 @@ impl Reuse {
             .map(|earlier| JobComparison::new(connection, &earlier, draft))
             .transpose()?;
         let without = match (cache.earlier.is_empty(), cache.is_chosen) {
+            _ if !can_reuse => "copy mode cannot record what a program reads",
             (true, true) => "of --cache=refresh",
             (true, false) => "no earlier job with --cache has this name or command",
             (false, _) => "their cache keys were new; the earlier job has since been deleted",
@@ -90,11 +93,12 @@ impl Reuse {
         let mut misses = MissReader::default();
         for (chunk, result) in chunks {
             let (reason, changed) = match &comparison {
-                Some(comparison) if let Some(new) = comparison.new_row(chunk)? => {
-                    (RunReason::New, Some(new))
-                }
+                // A row that the newest job lacks may have a result in an older one.
                 Some(comparison) => match misses.reason(connection, comparison, &result)? {
                     Some(found) => found,
+                    None if let Some(new) = comparison.new_row(chunk)? => {
+                        (RunReason::New, Some(new))
+                    }
                     None => comparison.reason(chunk)?,
                 },
                 None => (RunReason::Other(without.into()), None),
@@ -259,7 +263,7 @@ impl JobComparison {
         let files = unless_gone(connection.sent_files(&before))?;
         let files = files.zip(unless_gone(connection.sent_files(&draft))?);
         let shared = match changed_option(&before, &draft) {
-            None => changed_input(connection, &before, &draft)?,
+            None => changed_input(connection, &before, &draft, &BTreeMap::new())?,
             found => found,
         };
         Ok(Self {
@@ -367,6 +371,10 @@ impl JobComparison {
                     RunReason::Changed,
                     Some(format!("{name} or {}", printable(&input.to))),
                 ),
+                Some(input) if input.to.is_empty() && input.path.is_empty() => (
+                    RunReason::Changed,
+                    Some("the results of the job before it".into()),
+                ),
                 Some(input) if input.to.is_empty() => (
                     RunReason::Changed,
                     Some(format!("the results {}", printable(&input.path))),
@@ -419,47 +427,20 @@ impl JobComparison {
     }
 }
 
-/// The first option in the key that differs.
+/// The first option or environment variable in the key that differs.
 fn changed_option(earlier: &JobDraft, new: &JobDraft) -> Option<String> {
     let before = &earlier.spec;
     let now = &new.spec;
-    let has_count = before.table.is_empty() && before.array.count() != now.array.count();
-    let parts = [
-        (
-            before.command.arguments != now.command.arguments || earlier.program != new.program,
-            "the command",
-        ),
-        (
-            before.command.secrets != now.command.secrets,
-            "the names of the secrets",
-        ),
-        (before.outputs.patterns != now.outputs.patterns, "--output"),
-        (before.project.is_copy != now.project.is_copy, "--copy"),
-        (
-            before.command.submit_dir != now.command.submit_dir && now.project.workspace.is_some()
-                || before.project.project_dir != now.project.project_dir,
-            "the path of the project directory",
-        ),
-        (
-            before.project.program != now.project.program,
-            "the path of the program",
-        ),
-        (
-            job::keyed_workspace(before) != job::keyed_workspace(now),
-            "the directories around the project",
-        ),
-        (before.host != now.host, "the sandbox"),
-        (
-            (before.inputs.client_stdin == ClientStdin::Unused)
-                != (now.inputs.client_stdin == ClientStdin::Unused),
-            "whether zg had standard input",
-        ),
-        (has_count, "the size of the array"),
-    ];
 
-    let part = parts
-        .into_iter()
-        .find(|(has_changed, _)| *has_changed)
-        .map(|(_, name)| name.to_owned());
-    part.or_else(|| changed_variables(earlier, new).into_iter().next())
+    let mut changed = changed_options(earlier, new);
+    if job::keyed_workspace(before) != job::keyed_workspace(now) {
+        changed.push("the directories around the project".into());
+    }
+    if (before.inputs.client_stdin == ClientStdin::Unused)
+        != (now.inputs.client_stdin == ClientStdin::Unused)
+    {
+        changed.push("whether zg had standard input".into());
+    }
+    changed.extend(changed_variables(earlier, new));
+    changed.into_iter().next()
 }

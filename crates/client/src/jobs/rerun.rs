@@ -1,6 +1,6 @@
 //! Runs chunks of a job again, together with the jobs that were aborted because of them.
 
-use wire::job::{JobSpec, ResultChunks, ResultInput};
+use wire::job::{JobSpec, JobStudy, ResultChunks, ResultInput};
 use wire::record::JobRecord;
 use wire::{ChunkRange, DependencyKind, ErrorCode, JobId, JobState};
 
@@ -116,6 +116,19 @@ impl Connection {
         if job.owner != self.own_account()? {
             draft.spec.rerun_of = Some(job.job);
         }
+
+        // The new job takes the place of the old one in its study.
+        let study = self.study_record(job)?.study;
+        if study != JobStudy::default() {
+            let earlier = self.earlier_jobs(&study)?;
+            let earlier = [job].into_iter().chain(&earlier);
+            draft.spec.study = Some(JobStudy {
+                earlier: earlier.map(|job| job.job).collect(),
+                awaited: Default::default(),
+                ..study
+            });
+        }
+
         if draft.spec.outputs.checkpoint_ms.is_some() {
             let older = std::mem::take(&mut draft.spec.outputs.continues);
             draft.spec.inputs.uses.retain(|used| !older.contains(used));

@@ -9,10 +9,13 @@ use std::collections::BTreeMap;
 use content::segment::Segment;
 use wire::change::JobStep;
 use wire::limit::RESULTS_MAX;
-use wire::record::{ChunkRecord, JobRecord};
+use wire::record::{ChunkRecord, JobRecord, KeptResults};
 use wire::{AdoptResults, ArraySpec, ChunkRange, ChunkSet, ChunkState, FixedPart};
 
 use crate::{ClientError, Connection, GraphDraft, JobDraft, Resumption, Submitted, array_text};
+
+/// The records to adopt, by the number of the job that has computed them and by their new index.
+type KeptRecords = BTreeMap<u64, BTreeMap<u32, ChunkRecord>>;
 
 /// Why a job cannot take over the results of an earlier one.
 #[derive(Debug, thiserror::Error)]
@@ -92,10 +95,11 @@ impl Connection {
 
     fn adopt(&mut self, resumed: &Resumption) -> Result<(), ClientError> {
         let earlier = &resumed.earlier;
+        let origins = self.study_record(earlier)?.origins;
 
         let mut next = 0;
         let mut skipped = ChunkSet::new();
-        let mut waiting = BTreeMap::new();
+        let mut kept = KeptRecords::new();
         while u64::from(next) < earlier.counts.total() {
             let records = self.chunks_from(earlier.job, next, RESULTS_MAX as u32)?;
             let missing = || {
@@ -106,53 +110,64 @@ impl Connection {
             };
             next = records.last().ok_or_else(missing)?.chunk + 1;
 
-            for record in records
-                .iter()
-                .filter(|record| record.state != ChunkState::Finished)
-            {
-                if resumed
-                    .only
-                    .as_ref()
-                    .is_some_and(|only| !only.contains(record.chunk))
-                {
-                    skipped.insert(ChunkRange::one(record.chunk));
+            for record in records {
+                let index = record.chunk;
+                if record.state != ChunkState::Finished {
+                    if resumed
+                        .only
+                        .as_ref()
+                        .is_some_and(|only| !only.contains(index))
+                    {
+                        skipped.insert(ChunkRange::one(index));
+                    }
+                    continue;
+                }
+
+                let moved = resumed.moved.as_ref();
+                if let Some(&chunk) = moved.map_or(Some(&index), |moved| moved.get(&index)) {
+                    let origin = KeptResults::origin_of(&origins, index).unwrap_or(earlier.number);
+                    let of_origin = kept.entry(origin).or_default();
+                    of_origin.insert(chunk, ChunkRecord { chunk, ..record });
                 }
             }
 
-            match &resumed.moved {
-                Some(moved) => waiting.extend(records.into_iter().filter_map(|record| {
-                    let chunk = *moved.get(&record.chunk)?;
-                    Some((chunk, ChunkRecord { chunk, ..record }))
-                })),
-                None => self.send_records(resumed, records)?,
+            // Only moved records have to be collected, to be sent in their new order.
+            if resumed.moved.is_none() {
+                self.send_kept(resumed, std::mem::take(&mut kept))?;
             }
         }
-
-        // Each request covers a range of adjacent chunks. Unfinished chunks in the range are
-        // ignored.
-        while let Some((&first, _)) = waiting.first_key_value() {
-            let rest = waiting.split_off(&first.saturating_add(RESULTS_MAX as u32));
-            let page = std::mem::replace(&mut waiting, rest);
-            let (&last, sample) = page.last_key_value().expect("it has the first");
-
-            let filler = |chunk| ChunkRecord {
-                chunk,
-                state: ChunkState::Canceled,
-                result: None,
-                ..sample.clone()
-            };
-            let records =
-                (first..=last).map(|it| page.get(&it).cloned().unwrap_or_else(|| filler(it)));
-            self.send_records(resumed, records.collect())?;
-        }
+        self.send_kept(resumed, kept)?;
 
         let skipped: Vec<_> = skipped.ranges().map(|range| (resumed.job, range)).collect();
         self.cancel_each(&skipped).map(drop)
     }
 
+    /// Each request covers a range of adjacent chunks. Unfinished chunks in the range are ignored.
+    fn send_kept(&mut self, resumed: &Resumption, kept: KeptRecords) -> Result<(), ClientError> {
+        for (origin, mut waiting) in kept {
+            while let Some((&first, _)) = waiting.first_key_value() {
+                let rest = waiting.split_off(&first.saturating_add(RESULTS_MAX as u32));
+                let page = std::mem::replace(&mut waiting, rest);
+                let (&last, sample) = page.last_key_value().expect("it has the first");
+
+                let filler = |chunk| ChunkRecord {
+                    chunk,
+                    state: ChunkState::Canceled,
+                    result: None,
+                    ..sample.clone()
+                };
+                let records = (first..=last)
+                    .map(|chunk| page.get(&chunk).cloned().unwrap_or_else(|| filler(chunk)));
+                self.send_records(resumed, origin, records.collect())?;
+            }
+        }
+        Ok(())
+    }
+
     fn send_records(
         &mut self,
         resumed: &Resumption,
+        origin: u64,
         records: Vec<ChunkRecord>,
     ) -> Result<(), ClientError> {
         let sender = self.cluster.node;
@@ -163,6 +178,7 @@ impl Connection {
             let fixed = AdoptResults {
                 request,
                 job_uuid: resumed.job,
+                origin,
                 ..AdoptResults::DEFAULT
             };
             fixed.frame(sender, &body)

@@ -39,6 +39,22 @@ pub enum Selector {
     Chunks(ChunkSelector),
 }
 
+/// An argument that may also name a study, a stage or rows. See `Connection::select_rows`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RowSelector(pub String);
+
+impl FromStr for RowSelector {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        // Only the cluster knows where the name ends in an argument with a slash.
+        if !text.contains('/') {
+            text.parse::<Selector>()?;
+        }
+        Ok(Self(text.into()))
+    }
+}
+
 impl FromStr for Selector {
     type Err = ParseError;
 
@@ -180,6 +196,13 @@ impl ChunkSelector {
             state: None,
             name: None,
         }
+    }
+
+    /// The whole argument, if it may be a name, and otherwise nothing.
+    pub(crate) fn word(&self) -> String {
+        let is_whole = self.chunks.is_none() && self.state.is_none();
+        let whole = is_whole.then(|| self.job.clone());
+        self.name.clone().or(whole).unwrap_or_default()
     }
 
     /// True if the chunk with this number and state is selected.

@@ -1,11 +1,11 @@
 //! The project directory of a job, as far as the cluster still stores it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use content::tree::Tree;
 use content::workspace::{CopyChoice, Workspace};
 use wire::path::RelativePath;
-use wire::record::JobRecord;
+use wire::record::{JobRecord, KeptResults};
 use wire::{EntryKind, FileId};
 
 use crate::{ClientError, Connection};
@@ -47,6 +47,53 @@ impl Connection {
             deleted_uploads += usize::from(!self.push_if_stored(&mut workspace, file)?);
         }
 
+        let project = StoredProject::of(&workspace, project_dir)?;
+        Ok(project.map(|project| StoredProject {
+            deleted_layers,
+            deleted_uploads,
+            ..project
+        }))
+    }
+
+    /// Like `stored_project`, for the job with the number `origin`, whose results `job` has kept.
+    pub fn project_of_origin(
+        &mut self,
+        job: &JobRecord,
+        origin: u64,
+        kept: &KeptResults,
+    ) -> Result<Option<StoredProject>, ClientError> {
+        match self.job(&origin.to_string()) {
+            Ok(found) => return self.stored_project(&found),
+            Err(error) if error.affects_all() => return Err(error),
+            Err(_) => {}
+        }
+
+        let mut workspace = Workspace::default();
+        for layer in &kept.layers {
+            self.push_if_stored(&mut workspace, *layer)?;
+        }
+        let spec = self.definition(job)?.spec.project.workspace;
+        let project_dir = spec.as_ref().and_then(|spec| spec.project_dir());
+        project_dir.map_or(Ok(None), |directory| {
+            StoredProject::of(&workspace, directory)
+        })
+    }
+
+    fn push_if_stored(
+        &mut self,
+        workspace: &mut Workspace,
+        layer: FileId,
+    ) -> Result<bool, ClientError> {
+        let is_stored = self.file(layer)?.is_some();
+        if is_stored {
+            workspace.push(self.layer(layer)?);
+        }
+        Ok(is_stored)
+    }
+}
+
+impl StoredProject {
+    fn of(workspace: &Workspace, project_dir: &Path) -> Result<Option<Self>, ClientError> {
         let Some(top) = workspace.find(project_dir).node() else {
             return Ok(None);
         };
@@ -62,23 +109,11 @@ impl Connection {
         });
 
         let tree = Tree::decode(bytes).map_err(|error| ClientError::Protocol(error.to_string()))?;
-        Ok(Some(StoredProject {
+        Ok(Some(Self {
             tree,
             listed_only,
-            deleted_layers,
-            deleted_uploads,
+            deleted_layers: Vec::new(),
+            deleted_uploads: 0,
         }))
-    }
-
-    fn push_if_stored(
-        &mut self,
-        workspace: &mut Workspace,
-        layer: FileId,
-    ) -> Result<bool, ClientError> {
-        let is_stored = self.file(layer)?.is_some();
-        if is_stored {
-            workspace.push(self.layer(layer)?);
-        }
-        Ok(is_stored)
     }
 }

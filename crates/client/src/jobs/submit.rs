@@ -130,6 +130,7 @@ impl Connection {
         let mut draft = self.as_submitted(record)?;
         draft.spec.set_control(record.control);
         draft.spec.rerun_of = None;
+        draft.spec.study = None;
         Ok(draft)
     }
 

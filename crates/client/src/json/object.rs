@@ -677,8 +677,8 @@ pub struct ResultTableJson {
 pub struct ResultColumnJson {
     /// Name of the column, unique in the table
     pub name: String,
-    /// job (in a table of several jobs), chunk, parameter, field (of a last line that is a JSON
-    /// object), state, exit_code, seconds, memory_bytes or last_line
+    /// job and stage (in a table of several jobs), chunk, parameter, field (of a finished chunk's
+    /// last JSON object), last_field (of any other chunk's), computed_by, left_out, state, exit_code, seconds, memory_bytes or last_line
     pub kind: &'static str,
     /// True for a parameter whose strings can all be parsed as JSON numbers without loss. False if
     /// one of them is text, or is padded like 007 or 3.10

@@ -3,6 +3,7 @@
 use wire::record::ChunkRecord;
 use wire::{ChunkState, FileAddress, FixedPart, JobId, OutputStream, ReadOutput, ToClient};
 
+use crate::results::table::fields::{Fields, fields_of};
 use crate::{ClientError, Connection, ReadList};
 
 /// Number of bytes at the end of a stream that are searched for each of its last lines.
@@ -12,8 +13,17 @@ const LONG_LINE_SIZE: u64 = 256 << 10;
 /// Like `LINE_SIZE`, but for a running chunk, whose line is read only once.
 const LATEST_LINE_SIZE: u32 = 4 << 10;
 
-/// The last line of a chunk, or why its output cannot be read.
-pub(crate) type LastLine = Result<Option<String>, ClientError>;
+/// The end of the output of a chunk.
+pub(crate) struct OutputEnd {
+    /// The last line: from standard error if the chunk failed and wrote any, otherwise from standard
+    /// output. An error means that the output cannot be read.
+    pub line: Result<Option<String>, ClientError>,
+    /// The last line of standard output that is a JSON object, if that is near the end.
+    pub fields: Option<Fields>,
+    /// True if the line, or a JSON object, may begin before the bytes that were read.
+    is_line_cut: bool,
+    are_fields_cut: bool,
+}
 
 impl Connection {
     /// Returns the last lines that a chunk has written to a stream, or no lines if storage does not
@@ -32,88 +42,131 @@ impl Connection {
     /// Returns the line that each of these running chunks has written last, on either stream, as a
     /// terminal would show it. There is none if the chunk has ended or its worker does not respond.
     pub fn latest_lines(&mut self, job: JobId, chunks: &[u32]) -> Vec<Option<String>> {
+        // For stream 0, the worker returns the end of the stream that was written last.
+        let ends = self.read_running_each(job, chunks, 0, &vec![0; chunks.len()]);
+        ends.iter()
+            .map(|(_, bytes)| latest_line_in(bytes))
+            .collect()
+    }
+
+    /// Like `latest_lines`, for the last JSON object on standard output.
+    pub(crate) fn latest_fields(&mut self, job: JobId, chunks: &[u32]) -> Vec<Option<Fields>> {
+        let stream = OutputStream::Output as u8;
+        let starts = self.read_running_each(job, chunks, stream, &vec![0; chunks.len()]);
+        let offsets = starts
+            .iter()
+            .map(|(length, _)| length.saturating_sub(LATEST_LINE_SIZE.into()));
+
+        let ends = self.read_running_each(job, chunks, stream, &Vec::from_iter(offsets));
+        ends.iter()
+            .map(|(_, bytes)| last_fields_in(bytes))
+            .collect()
+    }
+
+    /// Returns the length of a stream of each chunk, and its bytes from the chunk's offset on.
+    fn read_running_each(
+        &mut self,
+        job: JobId,
+        chunks: &[u32],
+        stream: u8,
+        offsets: &[u64],
+    ) -> Vec<(u64, Vec<u8>)> {
         let sender = self.cluster.node;
         let answers = self.request_each(chunks.len(), |position, request| {
             ReadOutput {
                 request,
                 job_uuid: job,
                 chunk: chunks[position],
-                // The worker chooses the stream that was written last.
-                stream: 0,
+                stream,
+                offset: offsets[position],
                 length: LATEST_LINE_SIZE,
                 ..ReadOutput::DEFAULT
             }
             .frame(sender, b"")
         });
 
-        let mut lines = Vec::new();
+        let mut read = Vec::new();
         for answer in answers {
-            lines.push(match answer.as_deref().map(ToClient::decode) {
-                Some(Ok(ToClient::OutputRead(_, bytes))) => latest_line_in(bytes),
-                _ => None,
+            read.push(match answer.as_deref().map(ToClient::decode) {
+                Some(Ok(ToClient::OutputRead(fixed, bytes))) => (fixed.length, bytes.to_vec()),
+                _ => (0, Vec::new()),
             });
         }
-        lines
+        read
     }
 
-    /// Returns the last line of each chunk: from standard error if the chunk failed and wrote any,
-    /// otherwise from standard output.
-    pub(crate) fn last_line_of_each(
+    /// Reads the end of the output of each chunk.
+    pub(crate) fn output_ends(
         &mut self,
         chunks: &[ChunkRecord],
-    ) -> Result<Vec<LastLine>, ClientError> {
-        let ends = chunks.iter().flat_map(|chunk| ends_of(chunk, LINE_SIZE));
-        let mut list = self.piece_list(ends);
-        let mut lines = Vec::with_capacity(chunks.len());
+    ) -> Result<Vec<OutputEnd>, ClientError> {
+        let pieces = chunks.iter().flat_map(|chunk| ends_of(chunk, LINE_SIZE));
+        let mut list = self.piece_list(pieces.map(|(_, address)| address));
+        let mut ends = Vec::with_capacity(chunks.len());
         let mut cut = Vec::new();
         for (position, chunk) in chunks.iter().enumerate() {
-            let (line, is_cut) = self.last_line(&mut list, chunk, LINE_SIZE)?;
-            let is_object = matches!(&line, Ok(Some(text)) if text.ends_with('}'));
-            if is_cut && (is_object || chunk.state == ChunkState::Failed) {
+            let end = self.output_end(&mut list, chunk, LINE_SIZE)?;
+            if end.are_fields_cut || end.is_line_cut && chunk.state == ChunkState::Failed {
                 cut.push(position);
             }
-            lines.push(line);
+            ends.push(end);
         }
 
-        let ends = cut
+        let pieces = cut
             .iter()
             .flat_map(|position| ends_of(&chunks[*position], LONG_LINE_SIZE));
-        let mut list = self.piece_list(ends);
+        let mut list = self.piece_list(pieces.map(|(_, address)| address));
         for position in cut {
-            let (line, is_cut) = self.last_line(&mut list, &chunks[position], LONG_LINE_SIZE)?;
-            if !is_cut {
-                lines[position] = line.map(|line| line.map(shortened));
+            let long = self.output_end(&mut list, &chunks[position], LONG_LINE_SIZE)?;
+            ends[position].fields = long.fields;
+            if !long.is_line_cut {
+                ends[position].line = long.line.map(|line| line.map(shortened));
             }
         }
-        Ok(lines)
+        Ok(ends)
     }
 
-    /// Returns a chunk's last line, and whether that line may begin before the last `size` bytes.
-    fn last_line(
+    /// Examines the last `size` bytes of a chunk's streams.
+    fn output_end(
         &mut self,
         list: &mut ReadList,
         chunk: &ChunkRecord,
         size: u64,
-    ) -> Result<(LastLine, bool), ClientError> {
-        for end in ends_of(chunk, size) {
+    ) -> Result<OutputEnd, ClientError> {
+        let mut end = OutputEnd {
+            line: Ok(None),
+            fields: None,
+            is_line_cut: false,
+            are_fields_cut: false,
+        };
+        for (stream, address) in ends_of(chunk, size) {
             let mut bytes = Vec::new();
             match self
-                .read_piece(list, end, &mut bytes)
+                .read_piece(list, address, &mut bytes)
                 .map_err(ClientError::from)
             {
                 Err(error @ ClientError::Refused { .. }) => {
-                    return Ok((Err(error), false));
+                    end.line = Err(error);
+                    return Ok(end);
                 }
                 read => read?,
             };
 
-            if let Some(line) = last_lines_in(&bytes, 1).pop() {
+            let is_full = bytes.len() as u64 == size;
+            if matches!(end.line, Ok(None)) {
                 let has_beginning = bytes.trim_ascii_end().iter().any(|it| b"\r\n".contains(it));
-                let is_cut = bytes.len() as u64 == size && !has_beginning;
-                return Ok((Ok(Some(line)), is_cut));
+                end.line = Ok(last_lines_in(&bytes, 1).pop());
+                end.is_line_cut = is_full && !has_beginning;
+            }
+            if stream == OutputStream::Output && bytes.contains(&b'}') {
+                end.fields = last_fields_in(&bytes);
+                let first = last_lines_in(&bytes, usize::MAX).into_iter().next();
+                end.are_fields_cut = is_full
+                    && end.fields.is_none()
+                    && first.is_some_and(|line| line.ends_with('}'));
             }
         }
-        Ok((Ok(None), false))
+        Ok(end)
     }
 }
 
@@ -127,12 +180,10 @@ fn shortened(mut line: String) -> String {
 }
 
 /// Returns the file ranges to search for a chunk's last line, in order.
-fn ends_of(chunk: &ChunkRecord, size: u64) -> impl Iterator<Item = FileAddress> {
-    let error =
-        end_of(chunk, OutputStream::Error, size).filter(|_| chunk.state == ChunkState::Failed);
-    error
-        .into_iter()
-        .chain(end_of(chunk, OutputStream::Output, size))
+fn ends_of(chunk: &ChunkRecord, size: u64) -> impl Iterator<Item = (OutputStream, FileAddress)> {
+    let error = (chunk.state == ChunkState::Failed).then_some(OutputStream::Error);
+    let streams = error.into_iter().chain([OutputStream::Output]);
+    streams.filter_map(move |stream| Some((stream, end_of(chunk, stream, size)?)))
 }
 
 /// The last `size` bytes of a stream.
@@ -154,6 +205,11 @@ fn last_lines_in(bytes: &[u8], count: usize) -> Vec<String> {
     lines[lines.len().saturating_sub(count)..].to_vec()
 }
 
+fn last_fields_in(bytes: &[u8]) -> Option<Fields> {
+    let lines = last_lines_in(bytes, usize::MAX);
+    lines.iter().rev().find_map(|line| fields_of(line))
+}
+
 fn latest_line_in(bytes: &[u8]) -> Option<String> {
     Some(last_lines_in(bytes, 1).pop()?.replace('\t', " "))
 }
@@ -171,6 +227,12 @@ mod tests {
         assert_eq!(latest("\router\n\rinner\x1b[A\n").unwrap(), "inner");
         assert_eq!(latest("\x1b[1;32mok\x1b[0m\t3\r\n").unwrap(), "ok 3");
         assert_eq!(latest("\r  \r"), None);
+    }
+
+    #[test]
+    fn text_after_the_last_object_does_not_hide_it() {
+        let fields = last_fields_in(b"{\"a\": 1}\n{\"a\": 2}\nsaved {model}\n{\"a\": ").unwrap();
+        assert_eq!(fields["a"], 2);
     }
 
     #[test]

@@ -143,10 +143,10 @@ impl<'a> ResultPages<'a> {
         let has_partial_outputs = is_wanted && is_single || self.partial_directory().is_some();
         let mut runs: Vec<ChunkRecord> = Vec::new();
         for chunk in chunks {
-            if !self
-                .selector
-                .chunks
-                .includes(self.job.array.number(chunk.chunk), chunk.state)
+            let number = self.job.array.number(chunk.chunk);
+            let rows = self.selector.rows.as_ref();
+            if !self.selector.chunks.includes(number, chunk.state)
+                || rows.is_some_and(|rows| !rows.contains(chunk.chunk))
             {
                 continue;
             }

@@ -14,8 +14,13 @@ const FAILURES_MAX: usize = 20;
 
 /// Returns the exit code.
 pub fn report_empty_graph(notes: &dyn Notes, graph: &JobRecord) -> u8 {
+    let noun = if graph.num_jobs.is_some() {
+        "graph"
+    } else {
+        "job"
+    };
     notes.note(&format!(
-        "zg: graph {0} has no files. See: zg job info {0}",
+        "zg: {noun} {0} has no files. See: zg job info {0}",
         graph.number
     ));
     u8::from(graph.state != JobState::Finished)

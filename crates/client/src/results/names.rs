@@ -42,6 +42,15 @@ impl ResultDirectoryNames {
         }
     }
 
+    /// Names the directories after another table with the same rows, unless the job's is unknown.
+    pub fn set_table(&mut self, table: LoadedTable) -> Result<(), ClientError> {
+        if !self.table.table.is_empty() {
+            self.identities = table.identities()?;
+            self.table = table;
+        }
+        Ok(())
+    }
+
     /// If a directory or URL contains placeholders, uses that trailing part as the template for the
     /// names. Returns the part before it.
     pub fn take_template<'a>(&mut self, destination: &'a [u8]) -> &'a [u8] {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::str::{FromStr, Utf8Chunk};
 
 use content::PathPattern;
+use wire::ChunkSet;
 
 use crate::{ChunkSelector, ParseError};
 
@@ -18,6 +19,10 @@ pub struct ResultSelector {
     pub pattern: Option<PathPattern>,
     /// The whole argument if it has a path, since `exp/1` could also be the name of a job.
     pub name: Option<String>,
+    /// If set, only the chunks with these indexes are selected.
+    pub rows: Option<ChunkSet>,
+    /// A further pattern: the end of `pattern` after the values that have selected `rows`.
+    pub inner_pattern: Option<PathPattern>,
 }
 
 impl FromStr for ResultSelector {
@@ -38,6 +43,8 @@ impl FromStr for ResultSelector {
         };
         Ok(Self {
             name: pattern.map(|_| text.to_owned()),
+            rows: None,
+            inner_pattern: None,
             chunks: chunks.parse()?,
             pattern: pattern.map(PathPattern::new).transpose().map_err(wrong)?,
         })
@@ -62,7 +69,7 @@ impl ResultSelector {
     /// True if all results of a job are selected.
     pub fn is_whole(&self) -> bool {
         let ChunkSelector { chunks, state, .. } = &self.chunks;
-        chunks.is_none() && state.is_none() && self.pattern.is_none()
+        chunks.is_none() && state.is_none() && self.pattern.is_none() && self.rows.is_none()
     }
 
     pub fn is_single(&self) -> bool {
@@ -75,7 +82,10 @@ impl ResultSelector {
         let Some(pattern) = &self.pattern else {
             return Some(Match::Below);
         };
-        let matches = |text: &str| text == pattern.as_str() || pattern.matches(text);
+        let matches = |text: &str| {
+            let mut patterns = [pattern].into_iter().chain(&self.inner_pattern);
+            patterns.any(|pattern| text == pattern.as_str() || pattern.matches(text))
+        };
         // A name that is not UTF-8 matches both with its exact bytes and in the form in which `zg`
         // prints it.
         let is_match = |path: &Path| {

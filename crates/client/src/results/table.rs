@@ -1,20 +1,26 @@
 //! The table of the results of jobs, for `zg table`, the REST API, Python and the dashboard.
 //!
-//! Each chunk is a row. The columns are its number, its parameters, the fields of its last line if
-//! that is a JSON object, and its outcome. A table of several jobs begins with the job's number,
+//! Each chunk is a row. The columns are its number, its parameters, the fields of the last JSON
+//! object that it has printed, and its outcome. The fields of an unfinished chunk only show how far
+//! it got, so they have columns of their own. A table of several jobs begins with the job's number,
 //! and has the parameters and fields of all of them.
 
-mod fields;
+pub(crate) mod fields;
+mod group;
 mod numeric;
+mod sort;
 
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use serde_json::{Map, Value, json};
-use wire::record::{ChunkRecord, JobRecord};
-use wire::{ChunkState, JobId};
+use serde_json::{Value, json};
+use wire::record::{ChunkRecord, KeptResults};
+use wire::result::ChunkResult;
+use wire::{ChunkState, JobId, bytes_text};
 
+use crate::study::SelectedRows;
 use crate::{ClientError, Connection};
+use fields::Fields;
 
 /// The columns after the parameters and fields.
 const OUTCOME: [&str; 5] = ["state", "exit_code", "seconds", "memory_bytes", "last_line"];
@@ -25,11 +31,19 @@ const FIELDS_MAX: usize = 500;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ColumnKind {
     Job,
+    /// The name of a job of a graph.
+    Stage,
     Chunk,
     /// The position among the parameters.
     Parameter(usize),
     /// The position among the fields.
     Field(usize),
+    /// Like `Field`, for the last value of a chunk that has not finished.
+    LastField(usize),
+    /// The number of the job whose code has computed the row.
+    ComputedBy,
+    /// Whether the latest command of a study has left out the row.
+    LeftOut,
     /// The position in `OUTCOME`.
     Outcome(usize),
 }
@@ -46,14 +60,20 @@ pub struct ResultRow {
     /// The number of the job.
     job: u64,
     job_id: JobId,
+    stage: Option<Arc<str>>,
+    /// The number of the job that has computed the row.
+    origin: u64,
+    is_left_out: bool,
     /// The number of the chunk in the job's array.
     pub number: u64,
     pub chunk: ChunkRecord,
+    /// The chunk's result, or else its run that was canceled.
+    measured: Option<ChunkResult>,
     /// The cells of the chunk's row, keyed by parameter index.
     parameters: BTreeMap<usize, Vec<u8>>,
     pub last_line: Option<String>,
-    /// The field values, keyed by field index. `None` if the last line is not a JSON object.
-    fields: Option<BTreeMap<usize, Value>>,
+    /// The field values, keyed by field index.
+    fields: BTreeMap<usize, Value>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -65,6 +85,10 @@ pub struct ResultTable {
     pub unreadable: Vec<UnreadableChunk>,
     /// True if some fields have no column, and are only in `last_line`.
     pub omits_fields: bool,
+    /// See `JobStudy::is_mixed`.
+    is_mixed: bool,
+    parameters: Vec<String>,
+    fields: FieldNames,
 }
 
 /// A chunk whose output cannot be read.
@@ -76,73 +100,105 @@ pub struct UnreadableChunk {
 }
 
 impl Connection {
-    /// Reads the table of some chunks of each of these jobs.
-    pub fn result_table(
-        &mut self,
-        jobs: Vec<(JobRecord, Vec<ChunkRecord>)>,
-    ) -> Result<ResultTable, ClientError> {
-        let has_job_column = jobs.len() > 1;
-
+    /// Reads the table of these rows.
+    pub fn result_table(&mut self, parts: Vec<SelectedRows>) -> Result<ResultTable, ClientError> {
         let mut table = ResultTable::default();
-        let mut parameters = Vec::new();
         let mut text_parameters = BTreeSet::new();
-        let mut field_names = FieldNames::default();
-        for (job, chunks) in jobs {
-            let loaded = self.table_of(&job)?;
-            let positions = place_parameters(&mut parameters, &loaded.table.columns());
-            text_parameters.extend(numeric::text_columns(&loaded)?);
-
-            let lines = self.last_line_of_each(&chunks)?;
-            for (chunk, line) in chunks.into_iter().zip(lines) {
-                let number = job.array.number(chunk.chunk);
-                let cells = loaded.row(number)?.0.into_iter().map(|(_, cell)| cell);
-                let last_line = line.unwrap_or_else(|error| {
-                    table.unreadable.push(UnreadableChunk {
-                        job: job.number,
-                        number,
-                        reason: error.to_string(),
-                    });
-                    None
-                });
-                // For any other chunk, the last line only shows how far it got.
-                let is_result = chunk.state == ChunkState::Finished;
-                let result = last_line.as_deref().filter(|_| is_result);
-                let fields = result.and_then(fields::fields_of);
-
-                table.rows.push(ResultRow {
-                    job: job.number,
-                    job_id: job.job,
-                    number,
-                    chunk,
-                    parameters: positions.iter().copied().zip(cells).collect(),
-                    last_line,
-                    fields: fields.map(|fields| field_names.place(fields)),
-                });
-            }
+        for part in parts {
+            text_parameters.extend(numeric::text_columns(&part.table)?);
+            self.add_rows(&mut table, part)?;
         }
 
-        table.columns = columns(has_job_column, &parameters, &field_names.in_order);
-        table.numeric_parameters = &BTreeSet::from_iter(parameters) - &text_parameters;
-        table.omits_fields = field_names.is_full;
+        table.numeric_parameters =
+            &BTreeSet::from_iter(table.parameters.clone()) - &text_parameters;
+        table.update_columns();
         Ok(table)
     }
 
-    /// Gives the running chunks among these rows their latest lines. Each line costs a request to a
-    /// worker, so callers pass only the rows that they show.
-    pub fn add_latest_lines<'a>(&mut self, rows: impl IntoIterator<Item = &'a mut ResultRow>) {
+    fn add_rows(&mut self, table: &mut ResultTable, part: SelectedRows) -> Result<(), ClientError> {
+        let job = &part.job;
+        let positions = place_parameters(&mut table.parameters, &part.table.table.columns());
+        let kept = self.study_record(job)?;
+        table.is_mixed |= kept.study.is_mixed;
+        let stage = job.graph.map(|_| Arc::from(bytes_text(&job.name)));
+
+        let runs = self.last_runs(job.job, &part.chunks)?;
+        let ends = self.output_ends(&runs)?;
+        for ((chunk, run), end) in part.chunks.into_iter().zip(runs).zip(ends) {
+            let number = job.array.number(chunk.chunk);
+            let cells = part.table.row(number)?.0.into_iter().map(|(_, cell)| cell);
+            let last_line = end.line.unwrap_or_else(|error| {
+                table.unreadable.push(UnreadableChunk {
+                    job: job.number,
+                    number,
+                    reason: error.to_string(),
+                });
+                None
+            });
+
+            table.rows.push(ResultRow {
+                job: job.number,
+                job_id: job.job,
+                stage: stage.clone(),
+                origin: KeptResults::origin_of(&kept.origins, chunk.chunk).unwrap_or(job.number),
+                is_left_out: part.is_left_out,
+                number,
+                chunk,
+                measured: run.result,
+                parameters: positions.iter().copied().zip(cells).collect(),
+                last_line,
+                fields: table.fields.place(end.fields),
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns the chunks, with the run that was stopped in place of each canceled one.
+    fn last_runs(
+        &mut self,
+        job: JobId,
+        chunks: &[ChunkRecord],
+    ) -> Result<Vec<ChunkRecord>, ClientError> {
+        let mut runs = chunks.to_vec();
+        let is_stopped = |run: &&mut ChunkRecord| {
+            matches!(run.state, ChunkState::Canceled | ChunkState::Stopping) && run.result.is_none()
+        };
+        let stopped = Vec::from_iter(runs.iter_mut().filter(is_stopped));
+
+        let records = Vec::from_iter(stopped.iter().map(|run| ChunkRecord::clone(run)));
+        for (run, attempt) in stopped
+            .into_iter()
+            .zip(self.attempts_of(job, &records, None)?)
+        {
+            run.result = attempt.and_then(|attempt| attempt.result);
+        }
+        Ok(runs)
+    }
+
+    /// Gives the running rows that are `wanted` their latest lines and values. Each costs requests
+    /// to a worker.
+    pub fn add_latest_lines(
+        &mut self,
+        table: &mut ResultTable,
+        wanted: impl Fn(&ResultRow) -> bool,
+    ) {
         let mut by_job: BTreeMap<JobId, Vec<&mut ResultRow>> = BTreeMap::new();
-        for row in rows {
-            if row.chunk.state == ChunkState::Running {
+        for row in &mut table.rows {
+            if row.chunk.state == ChunkState::Running && wanted(row) {
                 by_job.entry(row.job_id).or_default().push(row);
             }
         }
 
         for (job, rows) in by_job {
             let chunks: Vec<u32> = rows.iter().map(|row| row.chunk.chunk).collect();
-            for (row, line) in rows.into_iter().zip(self.latest_lines(job, &chunks)) {
+            let lines = self.latest_lines(job, &chunks);
+            let fields = self.latest_fields(job, &chunks);
+            for ((row, line), fields) in rows.into_iter().zip(lines).zip(fields) {
                 row.last_line = line;
+                row.fields = table.fields.place(fields);
             }
         }
+        table.update_columns();
     }
 }
 
@@ -160,7 +216,7 @@ fn place_parameters(parameters: &mut Vec<String>, names: &[&str]) -> Vec<usize> 
 }
 
 /// The names of the fields, in the order of their first appearance.
-#[derive(Default)]
+#[derive(Clone, Debug, Default)]
 struct FieldNames {
     in_order: Vec<String>,
     positions: BTreeMap<String, usize>,
@@ -169,9 +225,9 @@ struct FieldNames {
 }
 
 impl FieldNames {
-    fn place(&mut self, fields: Map<String, Value>) -> BTreeMap<usize, Value> {
+    fn place(&mut self, fields: Option<Fields>) -> BTreeMap<usize, Value> {
         let mut placed = BTreeMap::new();
-        for (name, value) in fields {
+        for (name, value) in fields.into_iter().flatten() {
             if !self.positions.contains_key(&name) && self.in_order.len() < FIELDS_MAX {
                 self.positions.insert(name.clone(), self.in_order.len());
                 self.in_order.push(name.clone());
@@ -187,10 +243,21 @@ impl FieldNames {
 
 /// Returns the table's columns. Parameters keep their names. On a collision, built-in columns get
 /// the prefix `zg_`, and fields get the prefix `out.`.
-fn columns(has_job_column: bool, parameters: &[String], fields: &[String]) -> Vec<ResultColumn> {
+fn columns(
+    optional: &[ColumnKind],
+    parameters: &[String],
+    fields: &[String],
+    last_fields: &BTreeSet<usize>,
+) -> Vec<ResultColumn> {
+    let column = |name: String, kind| ResultColumn { name, kind };
     let mut taken: BTreeSet<String> = parameters.iter().cloned().collect();
-    let job = has_job_column.then(|| free_name("job", "zg_", &mut taken));
-    let chunk = free_name("chunk", "zg_", &mut taken);
+    let mut columns = Vec::new();
+    let mut marks = Vec::new();
+    for kind in optional.iter().copied().chain([ColumnKind::Chunk]) {
+        let is_mark = matches!(kind, ColumnKind::ComputedBy | ColumnKind::LeftOut);
+        let list = if is_mark { &mut marks } else { &mut columns };
+        list.push(column(free_name(kind.word(), "zg_", &mut taken), kind));
+    }
     let outcome = OUTCOME.map(|name| free_name(name, "zg_", &mut taken));
 
     // A field that is already called `out.lr` keeps that name.
@@ -199,9 +266,6 @@ fn columns(has_job_column: bool, parameters: &[String], fields: &[String]) -> Ve
         .map(|name| taken.insert(name.clone()))
         .collect();
 
-    let column = |name: String, kind| ResultColumn { name, kind };
-    let mut columns = Vec::from_iter(job.map(|name| column(name, ColumnKind::Job)));
-    columns.push(column(chunk, ColumnKind::Chunk));
     for (position, name) in parameters.iter().enumerate() {
         columns.push(column(name.clone(), ColumnKind::Parameter(position)));
     }
@@ -212,6 +276,11 @@ fn columns(has_job_column: bool, parameters: &[String], fields: &[String]) -> Ve
         };
         columns.push(column(name, ColumnKind::Field(position)));
     }
+    for position in last_fields {
+        let name = free_name(&format!("last.{}", fields[*position]), "zg_", &mut taken);
+        columns.push(column(name, ColumnKind::LastField(*position)));
+    }
+    columns.append(&mut marks);
     for (position, name) in outcome.into_iter().enumerate() {
         columns.push(column(name, ColumnKind::Outcome(position)));
     }
@@ -228,22 +297,38 @@ fn free_name(name: &str, prefix: &str, taken: &mut BTreeSet<String>) -> String {
 }
 
 impl ResultTable {
-    /// Sorts the rows by a column: numbers first, in numeric order, then other text. Rows without a
-    /// value, or with `NaN`, come last in both directions. The sort is stable.
-    pub fn sort(&mut self, name: &str, is_descending: bool) -> Result<(), ClientError> {
-        let Some(column) = self.columns.iter().find(|column| column.name == name) else {
+    /// Finds the column that the value of an option names.
+    fn column(&self, option: &'static str, name: &str) -> Result<&ResultColumn, ClientError> {
+        let found = self.columns.iter().find(|column| column.name == name);
+        found.ok_or_else(|| {
             let names: Vec<&str> = self.columns.iter().map(|column| &*column.name).collect();
             let why = format!("no column '{name}'; the columns are {}", names.join(", "));
-            return Err(ClientError::field("sort", why));
-        };
+            ClientError::field(option, why)
+        })
+    }
 
-        let rows = std::mem::take(&mut self.rows).into_iter();
-        let mut keyed: Vec<_> = rows
-            .map(|row| (SortKey::of(row.text(column.kind)), row))
-            .collect();
-        keyed.sort_by(|(one, _), (other, _)| one.compare(other, is_descending));
-        self.rows = keyed.into_iter().map(|(_, row)| row).collect();
-        Ok(())
+    /// Names the columns that the rows need.
+    fn update_columns(&mut self) {
+        let unfinished = self.rows.iter().filter(|row| !row.is_finished());
+        let last = BTreeSet::from_iter(unfinished.flat_map(|row| row.fields.keys().copied()));
+
+        let first = self.rows.first().map(|row| row.job);
+        let mut optional = Vec::new();
+        if self.rows.iter().any(|row| Some(row.job) != first) {
+            optional.push(ColumnKind::Job);
+            if self.rows.iter().any(|row| row.stage.is_some()) {
+                optional.push(ColumnKind::Stage);
+            }
+        }
+        if self.is_mixed {
+            optional.push(ColumnKind::ComputedBy);
+        }
+        if self.rows.iter().any(|row| row.is_left_out) {
+            optional.push(ColumnKind::LeftOut);
+        }
+
+        self.columns = columns(&optional, &self.parameters, &self.fields.in_order, &last);
+        self.omits_fields = self.fields.is_full;
     }
 }
 
@@ -257,13 +342,15 @@ impl ResultRow {
                 let cell = self.parameters.get(&position).cloned();
                 json!(cell.map(crate::request::Text))
             }
-            ColumnKind::Field(position) => {
-                let field = self
-                    .fields
-                    .as_ref()
-                    .and_then(|fields| fields.get(&position));
+            ColumnKind::Field(position) | ColumnKind::LastField(position) => {
+                let is_final = column == ColumnKind::Field(position);
+                let field = self.fields.get(&position);
+                let field = field.filter(|_| is_final == self.is_finished());
                 field.cloned().unwrap_or_default()
             }
+            ColumnKind::Stage => json!(self.stage.as_deref()),
+            ColumnKind::ComputedBy => self.origin.into(),
+            ColumnKind::LeftOut => self.is_left_out.into(),
             ColumnKind::Outcome(position) => self.outcome(position),
         }
     }
@@ -282,14 +369,21 @@ impl ResultRow {
 
     /// True if the last line is a JSON object.
     pub fn has_fields(&self) -> bool {
-        self.fields.is_some()
+        self.last_line
+            .as_deref()
+            .and_then(fields::fields_of)
+            .is_some()
+    }
+
+    fn is_finished(&self) -> bool {
+        self.chunk.state == ChunkState::Finished
     }
 
     fn outcome(&self, position: usize) -> Value {
-        let result = self.chunk.result;
+        let result = self.measured;
         match OUTCOME[position] {
             "state" => json!(self.chunk.state.word()),
-            "exit_code" => json!(result.and_then(|result| result.exit_code)),
+            "exit_code" => json!(self.chunk.result.and_then(|result| result.exit_code)),
             "seconds" => json!(result.map(|result| (result.duration_us / 1_000) as f64 / 1e3)),
             "memory_bytes" => json!(result.map(|result| result.max_rss_kib.saturating_mul(1024))),
             _ => json!(self.last_line),
@@ -304,7 +398,10 @@ impl ColumnKind {
     /// a formula. Numbers stay numbers.
     pub fn without_formula(self, mut cell: Vec<u8>) -> Vec<u8> {
         let text = String::from_utf8_lossy(&cell);
-        let is_output = matches!(self, Self::Field(_) | Self::LAST_LINE);
+        let is_output = matches!(
+            self,
+            Self::Field(_) | Self::LastField(_) | Self::Stage | Self::LAST_LINE
+        );
         let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']);
         if is_output && is_formula && text.trim().parse::<f64>().is_err() {
             cell.insert(0, b'\'');
@@ -312,56 +409,18 @@ impl ColumnKind {
         cell
     }
 
-    /// `job`, `chunk`, `parameter`, `field`, or the default name of an outcome column.
+    /// `parameter`, `field`, `last_field`, or the default name of a built-in column.
     pub fn word(self) -> &'static str {
         match self {
             Self::Job => "job",
+            Self::Stage => "stage",
             Self::Chunk => "chunk",
+            Self::LastField(_) => "last_field",
+            Self::ComputedBy => "computed_by",
+            Self::LeftOut => "left_out",
             Self::Parameter(_) => "parameter",
             Self::Field(_) => "field",
             Self::Outcome(position) => OUTCOME[position],
-        }
-    }
-}
-
-enum SortKey {
-    /// The second value orders integers that are equal as floats.
-    Number(f64, Option<i128>),
-    Text(Vec<u8>),
-    Missing,
-}
-
-impl SortKey {
-    fn of(cell: Vec<u8>) -> Self {
-        let text = std::str::from_utf8(&cell).unwrap_or_default().trim();
-        match text.parse::<f64>() {
-            Ok(number) if number.is_nan() => Self::Missing,
-            Ok(number) => Self::Number(number, text.parse().ok()),
-            Err(_) if cell.is_empty() => Self::Missing,
-            Err(_) => Self::Text(cell),
-        }
-    }
-
-    fn compare(&self, other: &Self, is_descending: bool) -> Ordering {
-        let ascending = match (self, other) {
-            (Self::Number(one, exact), Self::Number(other, other_exact)) => {
-                one.total_cmp(other).then(exact.cmp(other_exact))
-            }
-            (Self::Text(one), Self::Text(other)) => one.cmp(other),
-            _ => return self.rank().cmp(&other.rank()),
-        };
-        if is_descending {
-            ascending.reverse()
-        } else {
-            ascending
-        }
-    }
-
-    fn rank(&self) -> u8 {
-        match self {
-            Self::Number(..) => 0,
-            Self::Text(_) => 1,
-            Self::Missing => 2,
         }
     }
 }
@@ -373,13 +432,18 @@ mod tests {
     #[test]
     fn no_two_columns_have_the_same_name() {
         let fields = ["lr", "out.lr", "state", "seconds", "loss", "job"].map(String::from);
-        let names: Vec<String> = columns(true, &["lr", "state"].map(String::from), &fields)
-            .into_iter()
-            .map(|it| it.name)
-            .collect();
+        let names: Vec<String> = columns(
+            &[ColumnKind::Job],
+            &["lr", "state"].map(String::from),
+            &fields,
+            &[4].into(),
+        )
+        .into_iter()
+        .map(|it| it.name)
+        .collect();
         assert_eq!(
             names.join(" "),
-            "job chunk lr state out.out.lr out.lr out.state out.seconds loss out.job zg_state exit_code seconds memory_bytes last_line"
+            "job chunk lr state out.out.lr out.lr out.state out.seconds loss out.job last.loss zg_state exit_code seconds memory_bytes last_line"
         );
     }
 
@@ -397,34 +461,5 @@ mod tests {
         for text in ["-1.5e-3", "+7", "a=b"] {
             assert_eq!(cell(ColumnKind::Field(0), text), text.as_bytes());
         }
-    }
-
-    #[test]
-    fn numbers_sort_by_size_and_missing_values_come_last_in_both_directions() {
-        let sorted = |is_descending| {
-            let mut cells = [
-                "10",
-                "",
-                "NaN",
-                "b",
-                "9",
-                "1e-3",
-                "-Infinity",
-                "9007199254740993",
-                "9007199254740992",
-                "a",
-            ];
-            let key = |cell: &str| SortKey::of(cell.into());
-            cells.sort_by(|one, other| key(one).compare(&key(other), is_descending));
-            cells.join(",")
-        };
-        assert_eq!(
-            sorted(false),
-            "-Infinity,1e-3,9,10,9007199254740992,9007199254740993,a,b,,NaN"
-        );
-        assert_eq!(
-            sorted(true),
-            "9007199254740993,9007199254740992,10,9,1e-3,-Infinity,b,a,,NaN"
-        );
     }
 }

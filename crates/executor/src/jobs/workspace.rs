@@ -136,8 +136,13 @@ impl WorkspaceSource {
         earlier: Option<&ExecutorWorkspace>,
     ) -> Result<ExecutorWorkspace, Failure> {
         let request = self.request.clone();
-        let mut prepared =
-            draft::prepare(connection, request, None, Caller::Live, &shared.program)?;
+        let mut prepared = draft::prepare(
+            connection,
+            request,
+            &Default::default(),
+            Caller::Live,
+            &shared.program,
+        )?;
         shared.program.send_notes(&prepared.notes);
 
         let mut draft = prepared.graph.jobs.swap_remove(0);

@@ -8,17 +8,16 @@ use client::request::{GraphJob, GraphRequest};
 use client::{Connection, JobRequest};
 use serde_json::{Map, Value};
 
-use crate::draft::{DraftBuilder, PreparedJobs, with_script_options};
+use crate::draft::{DraftBuilder, PrepareOptions, PreparedJobs, with_script_options};
 use crate::local;
 use crate::mode::Caller;
 
 /// Reads a file, and stores the inputs of its jobs. The options of `given` apply to all jobs.
-/// `resume` is the value of `--resume`.
 pub fn prepare(
     connection: &mut Connection,
     path: &Path,
     mut given: JobRequest,
-    resume: Option<&str>,
+    options: &PrepareOptions,
     caller: Caller,
     notes: &dyn Notes,
 ) -> Result<PreparedJobs, Failure> {
@@ -63,7 +62,8 @@ pub fn prepare(
 
     builder.prepared.graph.graph = graph;
     builder.prepared.graph.name = name;
-    builder.finish(resume)
+    builder.sources.push(path.to_owned());
+    builder.finish(options)
 }
 
 fn read(path: &Path) -> Result<Map<String, Value>, Failure> {

@@ -29,12 +29,12 @@ const NOT_COMPARED: Hash = Hash::NIL;
 
 /// The fingerprint of each file, directory or URL, by its path as it was typed.
 #[derive(Default, PartialEq, Eq, Debug)]
-pub struct Fingerprints(BTreeMap<Vec<u8>, Hash>);
+pub(crate) struct Fingerprints(BTreeMap<Vec<u8>, Hash>);
 
 impl Fingerprints {
     /// Examines the rows of a new job. `files` are its local files, which have been hashed, and
-    /// `named` has the paths from `files_in_cells` and the in-place inputs.
-    pub fn find(
+    /// `named` has the paths that cells and arguments name, and the in-place inputs.
+    pub(crate) fn find(
         rows: &LocalRows,
         named: BTreeSet<Vec<u8>>,
         files: &SentFiles,
@@ -67,7 +67,7 @@ impl Fingerprints {
     }
 
     /// Reads the fingerprints of a job whose files are stored.
-    pub fn load(connection: &mut Connection, draft: &JobDraft) -> Result<Self, Failure> {
+    pub(crate) fn load(connection: &mut Connection, draft: &JobDraft) -> Result<Self, Failure> {
         let Some(position) = draft
             .spec
             .input_with(InputRole::Table(TablePart::Fingerprints))
@@ -82,7 +82,7 @@ impl Fingerprints {
     }
 
     /// Writes each fingerprint, followed by its path and a zero byte.
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         for (path, hash) in &self.0 {
             bytes.extend(hash.0);
@@ -103,48 +103,44 @@ impl Fingerprints {
         Self(found)
     }
 
-    /// Returns the first file of a row that differs in `new`. `values` belong to the job `spec`
-    /// that has the new fingerprints.
-    ///
-    /// A cell counts only if it named a file when the row ran. Otherwise it is probably the path of
-    /// an output.
-    pub fn first_change(
-        &self,
-        new: &Self,
-        spec: &JobSpec,
-        values: &ChunkValues<'_>,
-    ) -> Option<Vec<u8>> {
-        let cells = values.row.0.iter().map(|(_, cell)| cell.clone());
-        let cells = cells.filter(|cell| self.0.contains_key(cell));
-        let mut paths = input_paths(spec, values).chain(cells);
-        paths.find(|path| self.0.get(path) != new.0.get(path))
+    pub(crate) fn get(&self, path: &[u8]) -> Option<Hash> {
+        self.0.get(path).copied()
+    }
+
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.0.keys().map(|path| as_path(path))
     }
 
     /// True if both jobs have a fingerprint of a path, and the two differ.
-    pub fn has_changed(&self, new: &Self, path: &[u8]) -> bool {
+    pub(crate) fn has_changed(&self, new: &Self, path: &[u8]) -> bool {
         let both = self.0.get(path).zip(new.0.get(path));
         both.is_some_and(|(before, now)| before != now)
     }
 
-    pub fn is_too_large(&self, path: &[u8]) -> bool {
+    pub(crate) fn is_too_large(&self, path: &[u8]) -> bool {
         self.0.get(path) == Some(&NOT_COMPARED)
     }
 }
 
-/// Returns the cells that are the paths of local files or directories. The current directory
-/// `here`, its ancestors, and the directories of the system do not belong to a row.
-pub fn files_in_cells(rows: &LocalRows, here: &Path) -> Result<BTreeSet<Vec<u8>>, Failure> {
+/// True for a local file or directory, except for the current directory `here`, its ancestors, and
+/// the directories of the system.
+pub(crate) fn can_belong_to_row(path: &Path, here: &Path) -> bool {
+    match path.metadata() {
+        Ok(metadata) if metadata.is_dir() => path
+            .canonicalize()
+            .is_ok_and(|real| !here.starts_with(&real) && can_be_covered(&real)),
+        found => found.is_ok_and(|metadata| metadata.is_file()),
+    }
+}
+
+/// Returns the cells that are paths which can belong to a row.
+pub(crate) fn files_in_cells(rows: &LocalRows, here: &Path) -> Result<BTreeSet<Vec<u8>>, Failure> {
     // Most cells are no paths, and each lookup may be a request to a file server.
     let entries = Path::new(".").read_dir().into_iter().flatten().flatten();
     let names = BTreeSet::from_iter(entries.map(|entry| entry.file_name()));
     let is_named = |path: &Path| match path.components().next() {
         Some(Component::Normal(first)) if !names.contains(first) => false,
-        Some(_) | None => match path.metadata() {
-            Ok(metadata) if metadata.is_dir() => path
-                .canonicalize()
-                .is_ok_and(|real| !here.starts_with(&real) && can_be_covered(&real)),
-            found => found.is_ok_and(|metadata| metadata.is_file()),
-        },
+        Some(_) | None => can_belong_to_row(path, here),
     };
 
     let mut found = BTreeSet::new();
@@ -196,7 +192,10 @@ fn is_small(directory: &Path, mounts: &MountTable, entries_left: &mut usize) -> 
     true
 }
 
-fn input_paths(spec: &JobSpec, values: &ChunkValues<'_>) -> impl Iterator<Item = Vec<u8>> {
+pub(super) fn input_paths(
+    spec: &JobSpec,
+    values: &ChunkValues<'_>,
+) -> impl Iterator<Item = Vec<u8>> {
     let inputs = spec.project.chunk_inputs.iter();
     inputs.map(|input| values.argument(&input.path))
 }

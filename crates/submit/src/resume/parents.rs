@@ -1,7 +1,8 @@
 //! Compares what a row gets from other jobs with what it got when it ran.
 //!
 //! Results that are stored in the same place are equal, which is the case if a resumed parent has
-//! adopted them. Other results are compared by their names and contents.
+//! adopted them. Other results are compared by their names and contents. A result that does not
+//! exist yet is equal only to that of a chunk which waits for it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,16 +11,17 @@ use std::path::PathBuf;
 use client::escape::printable;
 use client::explain::difference::unless_gone;
 use client::report::Failure;
+use client::study::StudyJob;
 use client::{ClientError, Connection, JobDraft, LoadedTable, ResultDirectoryNames};
 use content::PathPattern;
 use job::ChunkValues;
 use wire::job::{ResultChunks, ResultInput};
 use wire::path::as_path;
-use wire::record::ChunkRecord;
+use wire::record::{ChunkRecord, JobRecord};
 use wire::result::OutputEntry;
 use wire::{ArraySpec, ChunkState, DependencyKind, EntryKind, FileId, Hash, JobId};
 
-use super::Row;
+use super::rows::Row;
 use crate::url::Import;
 
 /// The jobs whose results the earlier and the new jobs use.
@@ -40,6 +42,9 @@ struct Parent {
     has_ended: bool,
     /// The finished chunks by index. For a new job, these are the chunks that it keeps.
     finished: BTreeMap<u32, ChunkRecord>,
+    /// For each chunk that has not ended, or that waits for an earlier job: the job and the index of
+    /// the chunk that runs it.
+    pending: BTreeMap<u32, (JobId, u32)>,
     /// The outputs of the finished chunks, once they were needed. Unreadable lists are left out.
     outputs: Option<BTreeMap<u32, Vec<OutputEntry>>>,
 }
@@ -50,6 +55,8 @@ struct RowInput {
     to: Vec<u8>,
     pattern: String,
     is_merged: bool,
+    /// True if the row also runs without the chunks that fail.
+    is_lenient: bool,
     job: JobId,
     /// The numbers of the selected chunks, or `None` for all chunks.
     numbers: Option<String>,
@@ -72,21 +79,40 @@ impl Parents {
         &mut self,
         draft: &JobDraft,
         table: &LoadedTable,
-        kept: BTreeMap<u32, ChunkRecord>,
+        kept: BTreeMap<u32, (JobId, ChunkRecord)>,
     ) -> Result<(), Failure> {
+        let mut finished = BTreeMap::new();
+        let mut pending = BTreeMap::new();
+        for (index, (job, record)) in kept {
+            if record.state == ChunkState::Finished {
+                finished.insert(index, record);
+            } else {
+                pending.insert(index, (job, record.chunk));
+            }
+        }
+
         let parent = Parent {
             array: draft.spec.array.clone(),
             names: ResultDirectoryNames::new(&draft.spec, table.clone())?,
             is_new: true,
             has_ended: false,
-            finished: kept,
+            finished,
+            pending,
             outputs: None,
         };
         self.jobs.insert(draft.job, Some(parent));
         Ok(())
     }
 
-    /// Returns the reason why other jobs make a finished row run again, if they do.
+    /// Adds a job of a study in the state in which its own rows were planned.
+    pub(super) fn add_earlier(&mut self, draft: &JobDraft, job: &StudyJob) -> Result<(), Failure> {
+        let names = ResultDirectoryNames::new(&draft.spec, job.table.loaded.clone())?;
+        let parent = Parent::new(&job.record, names, job.chunks.clone());
+        self.jobs.insert(job.record.job, Some(parent));
+        Ok(())
+    }
+
+    /// Returns the reason why other jobs make a row run again, if they do.
     pub(super) fn change(
         &mut self,
         connection: &mut Connection,
@@ -96,7 +122,7 @@ impl Parents {
         let mut earlier = RowInput::all_of(before);
         let mut new = RowInput::all_of(now);
 
-        // A URL that all rows share only causes a warning.
+        // A URL that all rows share is a change that concerns all rows.
         for import in new.extract_if(.., |input| self.imports.contains(&input.job)) {
             earlier.retain(|input| input.to != import.to);
         }
@@ -123,7 +149,7 @@ impl Parents {
     /// True if a row comes `after` a chunk of its graph that is not kept. The two may exchange files
     /// through a shared directory, where nothing can be compared.
     fn waits_for_new_run(&self, row: &Row<'_>) -> bool {
-        let spec = row.job.spec;
+        let spec = row.spec;
         spec.start.after.iter().any(|after| {
             let Some(Some(parent)) = self.jobs.get(&after.job) else {
                 return false;
@@ -133,9 +159,19 @@ impl Parents {
             }
 
             let own = (after.kind == DependencyKind::Each).then_some(row.number);
+            // If a pending chunk fails, only a row that needs its success does not finish either.
+            let none = BTreeMap::new();
+            let needs_success = matches!(after.kind, DependencyKind::Ok | DependencyKind::Each);
+            let pending = if needs_success {
+                &parent.pending
+            } else {
+                &none
+            };
             match after.chunk.or(own).and_then(|it| parent.array.index(it)) {
-                Some(index) => !parent.finished.contains_key(&index),
-                None => (parent.finished.len() as u64) < parent.array.count(),
+                Some(index) => {
+                    !parent.finished.contains_key(&index) && !pending.contains_key(&index)
+                }
+                None => ((parent.finished.len() + pending.len()) as u64) < parent.array.count(),
             }
         })
     }
@@ -161,6 +197,18 @@ impl Parents {
             if earlier_name != name {
                 return Ok(false);
             }
+            let earlier_run = self
+                .selected(before.job)
+                .pending
+                .get(&earlier_index)
+                .copied();
+            let run = self.selected(now.job).pending.get(&index).copied();
+            if earlier_run != run || run.is_some() && (before.is_lenient || now.is_lenient) {
+                return Ok(false);
+            } else if run.is_some() {
+                continue;
+            }
+
             let earlier_bundle = self.selected(before.job).bundle(earlier_index);
             if earlier_bundle == self.selected(now.job).bundle(index) {
                 continue;
@@ -178,8 +226,8 @@ impl Parents {
         Ok(true)
     }
 
-    /// Returns the finished chunks that an input selects. `None` if the job has been deleted, or if
-    /// a selected chunk has yet to run.
+    /// Returns the finished and pending chunks that an input selects. `None` if the job has been
+    /// deleted, or if another selected chunk may still run.
     fn select(
         &mut self,
         connection: &mut Connection,
@@ -210,15 +258,17 @@ impl Parents {
         let names = input.pattern.split('/');
         let literal = PathBuf::from_iter(names.take_while(|it| !PathPattern::has_wildcard(it)));
         let is_named = |name: &[u8]| !name.is_empty() && literal.starts_with(as_path(name));
-        let is_finished = |(_, index): &SelectedChunk| parent.finished.contains_key(index);
-        if !input.is_merged && selected.iter().any(|it| is_named(&it.0) && is_finished(it)) {
+        let has_result = |(_, index): &SelectedChunk| {
+            parent.finished.contains_key(index) || parent.pending.contains_key(index)
+        };
+        if !input.is_merged && selected.iter().any(|it| is_named(&it.0) && has_result(it)) {
             selected.retain(|(name, _)| is_named(name) || as_path(name).starts_with(&literal));
         }
 
-        if !parent.has_ended && !selected.iter().all(is_finished) {
+        if !parent.has_ended && !selected.iter().all(has_result) {
             return Ok(None);
         }
-        selected.retain(is_finished);
+        selected.retain(has_result);
 
         // The files that a pattern matches may be joined, in the order of their chunks.
         if input.pattern.is_empty() {
@@ -236,17 +286,29 @@ impl Parents {
 impl Parent {
     fn load(connection: &mut Connection, job: JobId) -> Result<Self, ClientError> {
         let record = connection.job_by_id(job)?;
-        let mut chunks = connection.chunks(job)?;
+        let names = connection.directory_names(&record)?;
+        Ok(Self::new(&record, names, connection.chunks(job)?))
+    }
+
+    fn new(job: &JobRecord, names: ResultDirectoryNames, mut chunks: Vec<ChunkRecord>) -> Self {
+        let open = chunks.iter().filter(|chunk| !chunk.state.is_terminal());
+        let pending = open
+            .map(|chunk| (chunk.chunk, (job.job, chunk.chunk)))
+            .collect();
         chunks.retain(|chunk| chunk.state == ChunkState::Finished);
 
-        Ok(Self {
-            names: connection.directory_names(&record)?,
-            array: record.array,
+        Self {
+            names,
+            array: job.array.clone(),
             is_new: false,
-            has_ended: record.state.is_terminal(),
-            finished: chunks.into_iter().map(|it| (it.chunk, it)).collect(),
+            has_ended: job.state.is_terminal(),
+            finished: chunks
+                .into_iter()
+                .map(|chunk| (chunk.chunk, chunk))
+                .collect(),
+            pending,
             outputs: None,
-        })
+        }
     }
 
     /// The file and the offset at which the results of a finished chunk are stored.
@@ -280,7 +342,7 @@ impl RowInput {
             replace: None,
             ..row.values()
         };
-        let results = row.job.spec.inputs.results.iter();
+        let results = row.spec.inputs.results.iter();
 
         let mut inputs = Vec::from_iter(results.map(|input| Self::new(input, &values)));
         inputs.sort_by(|a, b| (&a.to, &a.pattern).cmp(&(&b.to, &b.pattern)));
@@ -300,6 +362,7 @@ impl RowInput {
             to: values.argument(&input.to),
             pattern: text(&pattern),
             is_merged: input.chunks == ResultChunks::Merged,
+            is_lenient: input.chunks == ResultChunks::Finished,
             job: input.job,
             numbers,
         }

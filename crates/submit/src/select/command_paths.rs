@@ -38,6 +38,7 @@ pub(super) struct CommandPaths {
     pub programs: BTreeSet<PathBuf>,
     /// The files and directories that the arguments name.
     pub named: BTreeSet<PathBuf>,
+    pub words: NamedWords,
     pub temporary: TemporaryPaths,
     /// The program and its interpreter.
     pub started: BTreeSet<PathBuf>,
@@ -49,11 +50,20 @@ pub(super) struct CommandPaths {
     pub is_program_unknown: bool,
 }
 
+/// The words of a command that are the paths of local files or directories, as `path_of_word`
+/// returns them.
+#[derive(Default)]
+pub(crate) struct NamedWords {
+    pub constant: BTreeSet<PathBuf>,
+    /// The words with placeholders, with the values of each row.
+    pub of_rows: BTreeSet<PathBuf>,
+}
+
 impl CommandPaths {
-    /// Finds the paths of a command. For a job without a workspace, only the program is looked up.
+    /// Finds the paths of a command. For a job that sees no local files, only the program is looked
+    /// up.
     pub(super) fn find(job: ObservedJob<'_>) -> Result<Self, Failure> {
         let ObservedJob { request, rows, .. } = job;
-        let here = &job.surroundings.here;
         let mut paths = Self::default();
         let names = rows.names();
 
@@ -65,19 +75,26 @@ impl CommandPaths {
             paths.add_program(program.as_path(), job);
         }
         paths.started.clone_from(&paths.programs);
-        if !job.mode.files.wants_workspace() {
+        paths.words.constant.extend(paths.local_program.clone());
+        let has_workspace = job.mode.files.wants_workspace();
+        if !has_workspace && (!job.mode.files.has_cwd() || request.slurm) {
             return Ok(paths);
         }
 
         let arguments = request.command.iter().skip(usize::from(program.is_some()));
         let arguments = arguments.chain(&request.shell);
         let words: BTreeSet<Vec<u8>> = arguments.flat_map(|argument| words(&argument.0)).collect();
-        let has_temporary =
-            job.mode.inherits && job.mode.delivery == Delivery::Mount && !request.host_tmp;
+        let has_temporary = has_workspace
+            && job.mode.inherits
+            && job.mode.delivery == Delivery::Mount
+            && !request.host_tmp;
         let (varying, constant): (Vec<_>, Vec<_>) = words.iter().partition(|it| names.is_in(it));
         for word in constant {
-            paths.add_word(as_path(word), here);
-            paths.add_searched(as_path(word), job);
+            let named = paths.add_word(as_path(word), job);
+            paths.words.constant.extend(named);
+            if has_workspace {
+                paths.add_searched(as_path(word), job);
+            }
             if has_temporary {
                 paths.temporary.add(as_path(word), job);
             }
@@ -91,7 +108,8 @@ impl CommandPaths {
         rows.for_each(count, |values| {
             for word in &varying {
                 let value = values.argument(word);
-                paths.add_word(as_path(&value), here);
+                let named = paths.add_word(as_path(&value), job);
+                paths.words.of_rows.extend(named);
                 if has_temporary {
                     paths.temporary.add(as_path(&value), job);
                 }
@@ -151,24 +169,36 @@ impl CommandPaths {
             .extend(found.filter(|path| !is_of_system(path)));
     }
 
-    fn add_word(&mut self, word: &Path, here: &Here) {
-        let home = here.typed_home.clone().unwrap_or_default();
-        let beginnings = [
-            ("~", &home),
-            ("$HOME", &home),
-            ("${HOME}", &home),
-            ("$PWD", &here.path),
-            ("${PWD}", &here.path),
-        ];
-        let expanded = beginnings
-            .iter()
-            .find_map(|(short, long)| Some(long.join(word.strip_prefix(short).ok()?)));
+    /// Returns the path of a word, if it names a local file or directory.
+    fn add_word(&mut self, word: &Path, job: ObservedJob<'_>) -> Option<PathBuf> {
+        let here = &job.surroundings.here;
+        let typed = path_of_word(word, here);
+        let path = here.absolute(&typed);
+        if !path.exists() || is_of_system(&path) && word.is_absolute() {
+            return None;
+        }
 
-        let path = here.absolute(expanded.as_deref().unwrap_or(word));
-        if path.exists() && (!is_of_system(&path) || word.is_relative()) {
+        if job.mode.files.wants_workspace() {
             self.named.insert(path);
         }
+        Some(typed)
     }
+}
+
+/// Returns a word with the home or the current directory in place of a shell's name for it.
+pub(crate) fn path_of_word(word: &Path, here: &Here) -> PathBuf {
+    let home = here.typed_home.as_deref().unwrap_or(Path::new(""));
+    let beginnings = [
+        ("~", home),
+        ("$HOME", home),
+        ("${HOME}", home),
+        ("$PWD", &here.path),
+        ("${PWD}", &here.path),
+    ];
+    let expanded = beginnings
+        .iter()
+        .find_map(|(short, long)| Some(long.join(word.strip_prefix(short).ok()?)));
+    expanded.unwrap_or_else(|| word.to_owned())
 }
 
 /// Finds a program in the `PATH` of a job.
@@ -179,7 +209,7 @@ fn installed(name: &Path, job: ObservedJob<'_>) -> Option<PathBuf> {
 
 /// The parts of an argument that may be paths: the whole argument, the text after `=` or after an
 /// option such as `-I`, quoted strings, and shell words.
-pub(super) fn words(argument: &[u8]) -> BTreeSet<Vec<u8>> {
+pub(crate) fn words(argument: &[u8]) -> BTreeSet<Vec<u8>> {
     const ESCAPED_SPACE: &[u8] = b"\0";
     let joined = replace(argument, br"\ ", ESCAPED_SPACE);
     let mut words = BTreeSet::from([argument]);

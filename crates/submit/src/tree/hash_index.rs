@@ -92,6 +92,11 @@ impl HashIndex {
         Self::open("partial", directory)
     }
 
+    /// Opens the index of the files in a project that received the output of `zg`.
+    pub(crate) fn of_outputs(project: &Path) -> Self {
+        Self::open("outputs", project)
+    }
+
     fn open(subject: &str, directory: &Path) -> Self {
         let name = format!(
             "{subject}-{}",

@@ -14,10 +14,7 @@ pub fn write_directory(
     tree: &Tree<Vec<u8>>,
     path: &Path,
 ) -> Result<(), Failure> {
-    if path.symlink_metadata().is_ok() {
-        let message = format!("{} already exists", path.display());
-        return Err(Failure::usage(message).hint("Choose a path that does not exist yet"));
-    }
+    check_is_new(path)?;
 
     let failed = |error: io::Error| Failure::unwritable(path, &error);
     let fresh = partial_path(path, &std::process::id().to_string());
@@ -29,6 +26,14 @@ pub fn write_directory(
         let _ = std::fs::remove_dir_all(&fresh);
     }
     written
+}
+
+pub fn check_is_new(path: &Path) -> Result<(), Failure> {
+    if path.symlink_metadata().is_ok() {
+        let message = format!("{} already exists", path.display());
+        return Err(Failure::usage(message).hint("Choose a path that does not exist yet"));
+    }
+    Ok(())
 }
 
 /// The temporary name of `path` until it is complete.

@@ -36,6 +36,14 @@ impl LineLabel {
         }
     }
 
+    /// Begins the label with the name of a stage, if there is a label and a name.
+    pub fn of_stage(mut self, stage: Option<&String>) -> Self {
+        if let Some(stage) = stage.filter(|stage| !stage.is_empty() && !self.text.is_empty()) {
+            self.text.splice(..0, format!("{stage}/").bytes());
+        }
+        self
+    }
+
     /// Returns a writer that labels lines and passes them on to `to`.
     pub fn writer<'a>(&'a mut self, to: &'a mut dyn Write) -> LabelWriter<'a> {
         LabelWriter { label: self, to }

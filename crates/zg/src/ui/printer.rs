@@ -3,7 +3,7 @@
 //! The output of a job with a single chunk is printed as it is written. If there are several, the
 //! output of each is printed when that chunk ends.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 use clap::Args;
 use client::escape::printable;
@@ -48,6 +48,15 @@ pub struct PrintOptions {
     /// Print output in the order of the chunks
     #[arg(short, long, help_heading = COMMON)]
     pub keep_order: bool,
+    /// True if the job is one of several.
+    #[arg(skip)]
+    is_stage: bool,
+}
+
+impl PrintOptions {
+    pub fn of_stages(self, is_stage: bool) -> Self {
+        Self { is_stage, ..self }
+    }
 }
 
 pub struct Printer<'a> {
@@ -55,7 +64,8 @@ pub struct Printer<'a> {
     pub submitted: Submitted,
     /// The name of the job, which messages show if it is one of several.
     name: String,
-    pub is_one_of_several: bool,
+    /// The chunks of a stage that have the result of an earlier job.
+    kept: ChunkSet,
     array: ArraySpec,
     pub chunk_count: u32,
     unprinted: ChunkSet,
@@ -104,9 +114,20 @@ impl<'a> Printer<'a> {
         status_line::erase();
 
         let has_checkpoints = draft.spec.outputs.checkpoint_ms.is_some();
-        let live = (chunk_count == 1).then(|| {
+        let name = printable(&draft.spec.name);
+        let mut kept = ChunkSet::new();
+        if options.is_stage && draft.spec.study.is_some() {
+            let job = connection.job_by_id(submitted.job)?;
+            for origin in connection.study_record(&job)?.origins.values() {
+                kept.union_with(&origin.chunks);
+            }
+        }
+
+        let may_be_old = !kept.is_empty() || options.is_stage && draft.spec.cache.is_some();
+        let live = (chunk_count == 1 && !may_be_old).then(|| {
             let number = draft.spec.array.number(0);
-            let label = LineLabel::new(options.label.then_some(&table), number);
+            let label = LineLabel::new(options.label.then_some(&table), number)
+                .of_stage(options.is_stage.then_some(&name));
             LiveOutput::start(
                 streams.clone(),
                 submitted.job,
@@ -121,8 +142,8 @@ impl<'a> Printer<'a> {
             has_unsent_program: program::is_unsent(&draft.spec.project),
             connection,
             submitted,
-            name: printable(&draft.spec.name),
-            is_one_of_several: false,
+            name,
+            kept,
             array: draft.spec.array,
             chunk_count,
             unprinted: ChunkSet::full(chunk_count),
@@ -312,7 +333,7 @@ impl<'a> Printer<'a> {
 
     /// The text before a message about a chunk, which says to which job of a graph it belongs.
     fn stage_prefix(&self) -> String {
-        if self.is_one_of_several && !self.name.is_empty() {
+        if self.options.is_stage && !self.name.is_empty() {
             format!("{}: ", self.name)
         } else {
             String::new()
@@ -324,13 +345,23 @@ impl<'a> Printer<'a> {
         if let Some(live) = &self.live {
             self.is_output_intact = live.finish(self.connection, chunk)?;
         } else if let Some(bundle) = chunk.result.as_ref().and_then(|result| result.bundle) {
+            // A pipeline does not repeat old logs. Redirected output is data, and stays complete.
+            let is_reused = chunk.result.is_some_and(|result| result.is_reused());
+            let is_new = !self.options.is_stage || !is_reused && !self.kept.contains(chunk.chunk);
+            let stdout = bundle
+                .stdout()
+                .filter(|_| is_new || !io::stdout().is_terminal());
             let streams: [(_, &mut dyn Write); 2] = [
-                (bundle.stdout(), &mut ProgramOutput::new(io::stdout())),
-                (bundle.stderr(), &mut ProgramOutput::new(io::stderr())),
+                (stdout, &mut ProgramOutput::new(io::stdout())),
+                (
+                    bundle.stderr().filter(|_| is_new),
+                    &mut ProgramOutput::new(io::stderr()),
+                ),
             ];
             for (address, to) in streams {
                 let Some(address) = address else { continue };
-                let mut label = LineLabel::new(self.options.label.then_some(&self.table), number);
+                let mut label = LineLabel::new(self.options.label.then_some(&self.table), number)
+                    .of_stage(self.options.is_stage.then_some(&self.name));
                 self.connection
                     .read_piece(list, address, &mut label.writer(to))?;
                 label.finish(to).map_err(ReadError::Output)?;

@@ -323,17 +323,28 @@ fn failure_of(connection: &mut Connection, job: &JobRecord) -> Result<Failure, F
 }
 
 /// Prints a note if chunks were reused, so that the user knows that their programs did not run.
-pub fn note_reuse(output: &Output, job: &JobRecord) {
-    if let Some(reused) = job.reused.filter(|count| *count > 0) {
-        let total = job.counts.total();
-        let number = job.number;
-        let hint = if reused < total {
-            format!(". See: zg job explain {number}")
-        } else {
-            String::new()
-        };
-        output.note(&format!(
-            "zg: {reused} of {total} chunks reused earlier results{hint}"
-        ));
+pub fn note_reuse(
+    connection: &mut Connection,
+    output: &Output,
+    record: &JobRecord,
+) -> Result<(), ClientError> {
+    if record.reused.is_none_or(|count| count == 0) {
+        return Ok(());
     }
+
+    for job in connection.jobs_in(record)? {
+        let Some(reused) = job.reused.filter(|count| *count > 0) else {
+            continue;
+        };
+        let total = job.counts.total();
+        let mut line = format!("{reused} of {total} chunks reused earlier results");
+        if record.num_jobs.is_some() {
+            line = format!("job {}: {line}", client::report::title_of(&job));
+        }
+        if reused < total {
+            line += &format!(". See: zg job explain {}", job.number);
+        }
+        output.note(&format!("zg: {line}"));
+    }
+    Ok(())
 }

@@ -3,15 +3,42 @@
 //! Python writes `NaN` and `Infinity`, which are not valid JSON, and integers of any length, which
 //! a float would round. These become strings with the same text.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value};
 
-/// Parses a line into its fields. Returns `None` if the line is not a JSON object.
-pub fn fields_of(line: &str) -> Option<Map<String, Value>> {
+pub type Fields = Map<String, Value>;
+
+/// Parses a line into its fields. Those of a nested object get names such as `val.loss`. Returns
+/// `None` if the line is not a JSON object.
+pub fn fields_of(line: &str) -> Option<Fields> {
     let line = line.trim();
     if !line.starts_with('{') {
         return None;
     }
-    serde_json::from_str(&with_odd_numbers_quoted(line)).ok()
+
+    let object = serde_json::from_str(&with_odd_numbers_quoted(line)).ok()?;
+    let mut fields = Fields::new();
+    flatten("", object, &mut fields);
+    Some(fields)
+}
+
+/// A nested object stays one value if a flat name of it could be that of another field.
+fn flatten(prefix: &str, object: Fields, fields: &mut Fields) {
+    let dotted = object.keys().flat_map(|name| {
+        let dots = name.match_indices('.');
+        dots.map(|(at, _)| name[..at].to_owned())
+    });
+    let dotted = BTreeSet::from_iter(dotted);
+
+    for (name, value) in object {
+        match value {
+            Value::Object(inner) if !inner.is_empty() && !dotted.contains(&name) => {
+                flatten(&format!("{prefix}{name}."), inner, fields);
+            }
+            value => drop(fields.insert(format!("{prefix}{name}"), value)),
+        }
+    }
 }
 
 fn with_odd_numbers_quoted(line: &str) -> String {
@@ -77,6 +104,15 @@ mod tests {
                 "d": -1.5e-7,
                 "e": true,
             })
+        );
+    }
+
+    #[test]
+    fn nested_fields_get_names_of_their_own_and_none_is_lost() {
+        let line = r#"{"val": {"acc": 1, "top": {"5": 2}}, "a": {"b": 3}, "a.b": 4, "none": {}}"#;
+        assert_eq!(
+            Value::from(fields_of(line).unwrap()),
+            json!({"val.acc": 1, "val.top.5": 2, "a": {"b": 3}, "a.b": 4, "none": {}})
         );
     }
 

@@ -1,11 +1,13 @@
 //! `zg job cancel`.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use clap::Args;
 use client::jobs::selection::select_chunks;
-use client::report::Failure;
-use client::{ChunkSelector, Connection, JobSelector, Selector, array_text};
+use client::report::{Failure, title_of};
+use client::study::Versions;
+use client::{ChunkSelector, Connection, JobSelector, RowSelector, Selector, array_text};
 use serde_json::{Value, json};
 use terminal::context::{CommandResult, Context};
 use wire::record::JobRecord;
@@ -17,25 +19,43 @@ use crate::ui::jobs::one_or_all;
 /// Cancel jobs
 #[derive(Args)]
 pub struct CancelCommand {
-    /// Jobs, e.g. 5, 1 3 5-8, last, all, a name, or a UUID prefix; or chunks, e.g. 36.5-9
+    /// Jobs, e.g. 5, 1 3 5-8, last, all, a name, or a UUID prefix; or chunks, e.g. 36.5-9 or NAME/lr=0.1
     #[arg(required = true)]
-    job: Vec<Selector>,
+    job: Vec<RowSelector>,
 }
 
 impl CancelCommand {
-    pub fn execute(mut self, context: &Context) -> CommandResult {
+    pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
 
-        for word in &mut self.job {
-            if let Selector::Chunks(chunks) = word {
+        let mut words = Vec::new();
+        let mut named = Vec::new();
+        let mut ranges = Vec::new();
+        for RowSelector(word) in &self.job {
+            if let Some(of_rows) = select_rows(connection, word)? {
+                let jobs = of_rows.iter().map(|(job, _)| job.number);
+                named.extend(
+                    BTreeSet::from_iter(jobs)
+                        .iter()
+                        .map(|number| JobSelector::One(number.to_string())),
+                );
+                ranges.extend(of_rows);
+                continue;
+            }
+
+            let mut word = word.parse()?;
+            if let Selector::Chunks(chunks) = &mut word {
                 connection.settle_to_change(chunks)?;
             }
-            connection.settle(word)?;
+            connection.settle(&mut word)?;
+            named.push(jobs_of(&word));
+            words.push(word);
         }
-        let words: Vec<JobSelector> = self.job.iter().map(jobs_of).collect();
-        let named = JobSelector::union(&words);
-        let ranges = select_ranges(connection, self.job)?;
+        let named = JobSelector::union(&named);
+        ranges.extend(select_ranges(connection, words)?);
+        // Otherwise, canceling a job could start a later job that waits for it to end.
+        ranges.sort_by_key(|(job, _)| Reverse(job.number));
 
         let each: Vec<(JobId, ChunkRange)> = ranges
             .iter()
@@ -62,9 +82,9 @@ impl CancelCommand {
             let line = |(job, count): &(JobRecord, u64)| match count {
                 // The job has ended in the meantime, perhaps because it depended on another
                 // canceled job.
-                0 => format!("job {}: nothing to cancel\n", job.number),
-                1 => format!("job {}: 1 chunk canceled\n", job.number),
-                _ => format!("job {}: {count} chunks canceled\n", job.number),
+                0 => format!("job {}: nothing to cancel\n", title_of(job)),
+                1 => format!("job {}: 1 chunk canceled\n", title_of(job)),
+                _ => format!("job {}: {count} chunks canceled\n", title_of(job)),
             };
             canceled.iter().map(line).collect()
         });
@@ -79,8 +99,33 @@ fn jobs_of(word: &Selector) -> JobSelector {
     }
 }
 
-/// Returns the chunks to cancel, with the newest job first. Otherwise, canceling a job could start
-/// a later job that waits for it to end.
+/// Returns the chunks of a study, a stage or rows, in all jobs that may still run them. `None` if the
+/// argument is of another kind.
+fn select_rows(
+    connection: &mut Connection,
+    word: &str,
+) -> Result<Option<Vec<(JobRecord, ChunkRange)>>, Failure> {
+    let Some(rows) = connection.select_rows(word, Versions::All)? else {
+        return Ok(None);
+    };
+    connection.check_one_study(word)?;
+
+    let mut parts = rows.into_rows()?;
+    let newest = parts.last().map(|part| part.job.job);
+    parts.retain(|part| !part.job.state.is_terminal() || Some(part.job.job) == newest);
+
+    let mut ranges = Vec::new();
+    for part in parts {
+        ranges.extend(
+            part.indexes()
+                .ranges()
+                .map(|range| (part.job.clone(), range)),
+        );
+    }
+    Ok(Some(ranges))
+}
+
+/// Returns the chunks to cancel.
 fn select_ranges(
     connection: &mut Connection,
     words: Vec<Selector>,
@@ -105,8 +150,6 @@ fn select_ranges(
             ranges.push((job, ChunkRange::new(0, u32::MAX)));
         }
     }
-
-    ranges.sort_by_key(|(job, _)| Reverse(job.number));
     Ok(ranges)
 }
 

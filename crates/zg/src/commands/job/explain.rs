@@ -74,13 +74,23 @@ fn explain(connection: &mut Connection, job: &JobRecord) -> Result<(Value, Strin
     text.extend(difference.map(|difference| difference + "\n"));
     if job.state.is_terminal() && job.counts.failed > 0 {
         text += &format!("for their whole output: zg logs {}.failed\n", job.number);
-        text += &rerun_text(job, &failures);
+        // Only its owner can repeat a command, and `sbatch` has no `--resume`.
+        let is_own = job.owner == connection.own_account()?;
+        let draft = is_own.then(|| connection.definition(job).ok()).flatten();
+        let can_resume = draft.is_some_and(|draft| {
+            let spec = draft.spec;
+            spec.command.submit_dir.is_some()
+                && !spec.is_of_slurm()
+                && !spec.is_transfer()
+                && spec.redundancy.is_none()
+        });
+        text += &rerun_text(job, &failures, can_resume);
     }
     Ok((value, text))
 }
 
 /// Suggests how to rerun the failed chunks. A chunk that has exceeded a limit needs a larger one.
-fn rerun_text(job: &JobRecord, failures: &Failures) -> String {
+fn rerun_text(job: &JobRecord, failures: &Failures, can_resume: bool) -> String {
     let limits = [
         (Cause::Oom.word(), "memory", "--mem SIZE"),
         (Cause::Timeout.word(), "time", "--time-limit TIME"),
@@ -88,7 +98,11 @@ fn rerun_text(job: &JobRecord, failures: &Failures) -> String {
     let causes: Vec<&str> = failures.groups.iter().map(|group| &*group.cause).collect();
     let is_limit = |cause: &&str| limits.iter().any(|(limit, ..)| limit == cause);
 
-    let command = resubmit_command(job);
+    let command = if can_resume {
+        "submit again with --resume".into()
+    } else {
+        resubmit_command(job)
+    };
     let mut text = String::new();
     for (cause, resource, option) in limits {
         if causes.contains(&cause) {
@@ -96,11 +110,7 @@ fn rerun_text(job: &JobRecord, failures: &Failures) -> String {
         }
     }
     if !causes.iter().all(is_limit) {
-        text += &format!("to rerun the failed chunks and their dependent jobs: {command}\n");
-    }
-
-    if progress::is_worth_resuming(job) {
-        text += "to keep the finished chunks after a change: add --resume to zg run or zg submit\n";
+        text += &format!("to rerun the failed chunks: {command}\n");
     }
     text
 }
@@ -166,16 +176,13 @@ mod tests {
     use super::*;
 
     /// The advice for job 7, of which one chunk has finished and one has failed with `cause`.
-    fn advice(cause: &str, graph: Option<u64>) -> String {
+    fn advice(cause: &str, can_resume: bool) -> String {
         let counts = ChunkCounts {
             finished: 1,
             failed: 1,
             ..ChunkCounts::default()
         };
-        let job = JobRecord {
-            graph,
-            ..JobRecord::new(JobId::NIL, 7, counts)
-        };
+        let job = JobRecord::new(JobId::NIL, 7, counts);
         let group = FailureGroup {
             cause: cause.into(),
             count: 1,
@@ -190,24 +197,23 @@ mod tests {
                 groups: vec![group],
                 sample: None,
             },
+            can_resume,
         )
     }
 
     #[test]
     fn after_oom_the_advice_is_more_memory() {
         assert_eq!(
-            advice("oom", None),
-            "for more memory: zg job resubmit 7.failed --with-dependents --mem SIZE\n\
-             to keep the finished chunks after a change: add --resume to zg run or zg submit\n"
+            advice("oom", true),
+            "for more memory: submit again with --resume --mem SIZE\n"
         );
     }
 
     #[test]
-    fn a_job_of_a_graph_can_be_resubmitted_but_not_resumed() {
+    fn only_a_job_that_cannot_be_resumed_is_resubmitted() {
         assert_eq!(
-            advice("exit 1", Some(6)),
-            "to rerun the failed chunks and their dependent jobs: \
-             zg job resubmit 7.failed --with-dependents\n"
+            advice("exit 1", false),
+            "to rerun the failed chunks: zg job resubmit 7.failed --with-dependents\n"
         );
     }
 }

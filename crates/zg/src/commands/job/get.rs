@@ -1,30 +1,29 @@
 //! `zg job get` and `--get`.
 
-use std::collections::BTreeSet;
+mod inputs;
+
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use client::Connection;
 use client::escape::quoted;
 use client::quantity::size_text;
-use client::report::{Failure, listed};
+use client::report::Failure;
 use client::request::Text;
 use client::results::Selection;
-use client::{Connection, StoredProject, json};
 use job::is_url;
 use serde_json::json;
 use submit::download::{DownloadOptions, Summary, check_selection, download, submit_writes};
 use submit::draft::ResultTarget;
-use submit::local::refuse_url;
 use submit::url::check_destination;
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use terminal::prompt::confirm;
 use wire::ErrorCode;
-use wire::job::{InputRole, LayerKind};
 use wire::record::JobRecord;
 
-use crate::ui::directory::write_directory;
 use crate::ui::wait::wait_for_transfers;
+use inputs::get_inputs;
 
 /// Copy the result files of a job to this machine, or to a URL
 ///
@@ -50,24 +49,24 @@ pub struct GetCommand {
     /// Copy the project as the job saw it into a new directory, instead of the results
     ///
     /// The project's small files are kept as long as the job. Software environments are not copied.
-    /// The default directory is job-NUMBER-inputs.
+    /// The default directory is job-NUMBER-inputs. If several jobs have computed the selected rows,
+    /// it has a directory for each.
     #[arg(long, conflicts_with_all = ["merge", "force", "attempt"])]
     inputs: bool,
 }
 
 impl GetCommand {
-    pub fn execute(mut self, context: &Context) -> CommandResult {
+    pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
-        connection.settle_results(&mut self.selection.results)?;
         let output = &context.output;
 
         if self.inputs {
-            return get_inputs(connection, output, &self.selection, self.directory);
+            return get_inputs(connection, output, self.selection, self.directory);
         }
         get(
             connection,
             output,
-            &self.selection,
+            self.selection,
             self.directory,
             self.options,
         )
@@ -104,17 +103,24 @@ pub enum GetReport {
 pub fn get(
     connection: &mut Connection,
     output: &Output,
-    selection: &Selection,
+    selection: Selection,
     directory: Option<PathBuf>,
     options: GetOptions,
 ) -> CommandResult {
-    let found = selection.find(connection)?;
+    let selected = selection.divide(connection)?;
     if let Some(url) = directory
         .as_ref()
         .map(Text::from)
         .filter(|it| is_url(&it.0))
     {
-        return get_to_url(connection, output, selection, &found, url, options);
+        return get_to_url(
+            connection,
+            output,
+            &selected.selection,
+            &selected.found,
+            url,
+            options,
+        );
     }
 
     let GetOptions {
@@ -127,74 +133,11 @@ pub fn get(
         force,
         confirm,
     };
-    let downloaded = download(connection, output, selection, &found, directory, options)?;
+    let downloaded = download(connection, output, &selected, directory, options)?;
     if let Some(summary) = &downloaded.summary {
         print_summary(output, summary, report);
     }
     Ok(downloaded.exit)
-}
-
-fn get_inputs(
-    connection: &mut Connection,
-    output: &Output,
-    selection: &Selection,
-    directory: Option<PathBuf>,
-) -> CommandResult {
-    if !selection.is_whole() {
-        return Err(
-            Failure::usage("--inputs copies the project of a whole job").hint("Name only the job")
-        );
-    }
-    if let Some(directory) = &directory {
-        refuse_url(directory, "Name a local directory")?;
-    }
-
-    let job = connection.job(&selection.results.chunks.job)?;
-    let number = job.number;
-    let Some(project) = connection.stored_project(&job)? else {
-        let message = format!("job {number} has no stored project");
-        return Err(Failure::usage(message).hint(format!("See: zg job info {number}")));
-    };
-    let path = directory.unwrap_or_else(|| format!("job-{number}-inputs").into());
-    connection.on_progress = output.transfer_progress(connection.clock());
-    write_directory(connection, &project.tree, &path)?;
-
-    let deleted = Vec::from_iter(deleted_parts(&project));
-    if !deleted.is_empty() {
-        output.note(&format!("zg: no longer stored: {}", deleted.join(", ")));
-    }
-    if !project.listed_only.is_empty() {
-        let names = listed(project.listed_only.iter().map(quoted));
-        output.note(&format!("zg: listed, but not stored: {names}"));
-    }
-
-    let not_stored = Vec::from_iter(project.listed_only.iter().map(|it| it.to_string_lossy()));
-    let value = json!({
-        "path": path.to_string_lossy(),
-        "tree": json::tree(&project.tree),
-        "deleted": deleted,
-        "not_stored": not_stored,
-    });
-    output.value("inputs", value, || {
-        format!("{} ({})", quoted(&path), json::tree_text(&project.tree))
-    });
-    Ok(0)
-}
-
-/// Describes the parts of a project that have been deleted.
-fn deleted_parts(project: &StoredProject) -> BTreeSet<&'static str> {
-    const REQUESTED: &str = "files that were uploaded on request";
-
-    let mut parts = BTreeSet::new();
-    for layer in &project.deleted_layers {
-        parts.insert(match InputRole::of(layer.as_bytes()) {
-            InputRole::Layer(LayerKind::LargeFiles) => "the project's files over 1 MiB",
-            InputRole::Layer(LayerKind::Hints) => REQUESTED,
-            _ => "files of --input or of the table",
-        });
-    }
-    parts.extend((project.deleted_uploads > 0).then_some(REQUESTED));
-    parts
 }
 
 /// Prints where the results are, and their size.
@@ -262,7 +205,7 @@ pub fn get_all(
     get(
         connection,
         output,
-        &Selection {
+        Selection {
             results,
             attempt: None,
         },

@@ -3,12 +3,15 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use client::jobs::selection::select_chunks;
+use client::escape::printable;
+use client::jobs::selection::{parts_of, select_chunks};
 use client::report::Failure;
+use client::study::{SelectedRows, Versions};
 use client::{
     ChunkSelector, Connection, FollowedOutput, LoadedTable, OutputCursor, ReadError, ReadList,
-    ReadOutcome, Streams,
+    ReadOutcome, RowSelector, Streams,
 };
+use submit::resume::record_output;
 use terminal::context::{CommandResult, Context};
 use terminal::job::survive_outages;
 use terminal::output::eprint;
@@ -21,35 +24,35 @@ use crate::ui::{tail, wait};
 /// Print the output of chunks, including running ones
 #[derive(Args)]
 pub struct LogsCommand {
-    /// A job or some of its chunks, e.g. 36, 36.1 or 36.1-3
-    chunks: ChunkSelector,
+    /// A job or some of its chunks, e.g. 36, 36.1, 36.1-3, a name or NAME/lr=0.1
+    #[arg(default_value = "last")]
+    chunks: RowSelector,
     #[command(flatten)]
     options: LogOptions,
 }
 
-impl LogsCommand {
-    pub fn execute(mut self, context: &Context) -> CommandResult {
-        let connection = &mut context.connect()?;
-        connection.settle_chunks(&mut self.chunks)?;
-        let output = &context.output;
-        let selector = &self.chunks;
-        let options = self.options;
+/// How the lines of one job are labeled.
+struct Labels {
+    /// `None` if lines get no labels.
+    table: Option<LoadedTable>,
+    stage: Option<String>,
+}
 
-        let is_whole = selector.chunks.is_none() && selector.state.is_none();
-        let found = if is_whole {
-            connection.job_or_graph(&selector.job)?
-        } else {
-            connection.job(&selector.job)?
-        };
+impl LogsCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let connection = &mut context.connect()?;
+        let output = &context.output;
+        let options = self.options;
 
         let live = Streams::new(connection.cluster());
         let mut exit = 0;
-        for job in connection.jobs_in(&found)? {
-            let chunks = select_chunks(connection, &job, selector)?;
-            let table = options
-                .label
-                .then(|| connection.table_of(&job))
-                .transpose()?;
+        for part in select(connection, &self.chunks.0, options.label)? {
+            let SelectedRows { job, chunks, .. } = part;
+            record_output(job.job);
+            let labels = Labels {
+                table: options.label.then_some(part.table),
+                stage: part.stage_directory.map(|_| printable(&job.name)),
+            };
             if options.follow {
                 survive_outages(connection, output, job.number);
             }
@@ -58,7 +61,7 @@ impl LogsCommand {
             for chunks_alike in chunks.chunk_by(|one, next| is_stored(one) && is_stored(next)) {
                 let chunk = &chunks_alike[0];
                 if is_stored(chunk) {
-                    print_stored(connection, &job, chunks_alike, options, table.as_ref())?;
+                    print_stored(connection, &job, chunks_alike, options, &labels)?;
                     continue;
                 }
 
@@ -66,8 +69,7 @@ impl LogsCommand {
                 // thousand running ranges. So if only one chunk is selected, try to read its output
                 // even if it is listed as waiting.
                 if options.follow || chunks.len() == 1 || chunk.state == ChunkState::Running {
-                    let mut streams =
-                        options.streams(table.as_ref(), job.array.number(chunk.chunk));
+                    let mut streams = options.streams(&labels, job.array.number(chunk.chunk));
                     let code = if options.follow {
                         follow(connection, &live, &job, chunk.chunk, &mut streams)?
                     } else {
@@ -82,6 +84,40 @@ impl LogsCommand {
         }
         Ok(exit)
     }
+}
+
+/// Returns the selected chunks. Their tables are read only if they are needed.
+fn select(
+    connection: &mut Connection,
+    word: &str,
+    needs_tables: bool,
+) -> Result<Vec<SelectedRows>, Failure> {
+    if let Some(rows) = connection.select_rows(word, Versions::Newest)? {
+        return rows.into_rows();
+    }
+
+    let mut selector: ChunkSelector = word.parse()?;
+    connection.settle_chunks(&mut selector)?;
+    let found = if selector.chunks.is_none() && selector.state.is_none() {
+        connection.job_or_graph(&selector.job)?
+    } else {
+        connection.job(&selector.job)?
+    };
+
+    let mut parts = Vec::new();
+    for (job, stage_directory) in parts_of(connection, &found)? {
+        let table = needs_tables
+            .then(|| connection.table_of(&job))
+            .transpose()?;
+        parts.push(SelectedRows {
+            chunks: select_chunks(connection, &job, &selector)?,
+            table: table.unwrap_or_default(),
+            job,
+            is_left_out: false,
+            stage_directory,
+        });
+    }
+    Ok(parts)
 }
 
 #[derive(Args, Clone, Copy)]
@@ -117,11 +153,11 @@ impl LogOptions {
         chunk.state.is_terminal() || self.attempt.is_some_and(|attempt| attempt < chunk.attempt)
     }
 
-    fn streams(self, table: Option<&LoadedTable>, number: u64) -> Vec<PrintedStream> {
+    fn streams(self, labels: &Labels, number: u64) -> Vec<PrintedStream> {
         let printed = |stream, to| PrintedStream {
             stream,
             to,
-            label: LineLabel::new(table, number),
+            label: LineLabel::new(labels.table.as_ref(), number).of_stage(labels.stage.as_ref()),
             tail: self.tail,
             attempt: self.attempt,
         };
@@ -188,12 +224,12 @@ fn print_stored(
     job: &JobRecord,
     chunks: &[ChunkRecord],
     options: LogOptions,
-    table: Option<&LoadedTable>,
+    labels: &Labels,
 ) -> Result<(), Failure> {
     let runs = connection.attempts_of(job.job, chunks, options.attempt)?;
     let address = |run: &ChunkRecord, stream| run.result?.bundle?.stream(stream);
 
-    let streams = options.streams(None, 0);
+    let streams = options.streams(labels, job.array.number(0));
     let mut pieces = Vec::new();
     for run in runs.iter().flatten() {
         pieces.extend(streams.iter().filter_map(|it| address(run, it.stream)));
@@ -217,7 +253,7 @@ fn print_stored(
             label,
             tail,
             ..
-        } in &mut options.streams(table, number)
+        } in &mut options.streams(labels, number)
         {
             if let Some(address) = run.as_ref().and_then(|run| address(run, *stream)) {
                 print_piece(connection, &mut list, address, *tail, &mut label.writer(to))?;

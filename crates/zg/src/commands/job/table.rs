@@ -1,6 +1,7 @@
 //! `zg job table`.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io::{self, IsTerminal};
 
 use clap::Args;
@@ -9,23 +10,28 @@ use client::jobs::selection::select_chunks;
 use client::quantity::size_text;
 use client::report::Failure;
 use client::results::table::{ColumnKind, ResultRow, ResultTable};
-use client::{Connection, JobSelector, ReadError, Selector, json};
-use serde_json::json;
+use client::study::{SelectedRows, Versions};
+use client::{Connection, JobSelector, ReadError, RowSelector, Selector, json};
+use serde_json::{Value, json};
+use submit::resume::record_output;
 use terminal::context::{CommandResult, Context};
 use terminal::output::{Output, eprint, print};
-use wire::record::{ChunkRecord, JobRecord};
 
 /// Print a table of a job's results
 ///
-/// Each chunk is a row, with its parameters, state, time, memory and last line of output. If that
-/// line is a JSON object, such as {"loss": 0.17}, its fields become columns too. A running chunk
-/// shows its latest line, such as a progress bar. The table is aligned on a terminal, and written
-/// as CSV to a pipe or a file. Several jobs share one table, which begins with the column `job`.
+/// Each chunk is a row, with its parameters, state, time, memory and last line of output. If it has
+/// printed a JSON object at the end, such as {"loss": 0.17}, its fields become columns too. A running
+/// chunk shows its latest line and values. The table is aligned on a terminal, and written as CSV to
+/// a pipe or a file. Several jobs share one table, which begins with the column `job`. A name selects
+/// its job together with the rows of the jobs that it has resumed.
 #[derive(Args)]
 pub struct TableCommand {
-    /// Jobs or some of their chunks, e.g. 36, 36-38, last, a name, 36.failed or 36.1-3
-    #[arg(required = true)]
-    job: Vec<Selector>,
+    /// Jobs or some of their chunks, e.g. 36, 36-38, a name, NAME/lr=0.1, 36.failed or 36.1-3
+    #[arg(default_value = "last")]
+    job: Vec<RowSelector>,
+    /// Print the count, mean and standard deviation of the finished rows for each value of a column
+    #[arg(long, value_name = "COLUMN", value_delimiter = ',')]
+    group_by: Vec<String>,
     /// Sort by a column, in ascending order; missing values and NaN come last
     #[arg(long, value_name = "COLUMN")]
     sort: Option<String>,
@@ -35,19 +41,23 @@ pub struct TableCommand {
 }
 
 impl TableCommand {
-    pub fn execute(mut self, context: &Context) -> CommandResult {
+    pub fn execute(self, context: &Context) -> CommandResult {
         let connection = &mut context.connect()?;
         let output = &context.output;
 
-        for word in &mut self.job {
-            connection.settle(word)?;
-        }
         let selected = select(connection, &self.job)?;
+        if let Some(newest) = selected.last() {
+            record_output(newest.job.job);
+        }
         let mut table = connection.result_table(selected)?;
-        connection.add_latest_lines(&mut table.rows);
+        let without_hint = |error| Failure::from(error).hint("");
+        if self.group_by.is_empty() {
+            connection.add_latest_lines(&mut table, |_| true);
+        } else {
+            table.group_by(&self.group_by).map_err(without_hint)?;
+        }
         if let Some(column) = &self.sort {
-            let sorted = table.sort(column, self.descending);
-            sorted.map_err(|error| Failure::from(error).hint(""))?;
+            table.sort(column, self.descending).map_err(without_hint)?;
         }
 
         if output.is_json() {
@@ -61,7 +71,7 @@ impl TableCommand {
                 String::new,
             );
         } else if io::stdout().is_terminal() {
-            print(aligned(output, &table).trim_end());
+            print(aligned(output, &table, !self.group_by.is_empty()).trim_end());
         } else {
             write_csv(&table).map_err(|error| ReadError::Output(error.into()))?;
         }
@@ -81,32 +91,47 @@ impl TableCommand {
     }
 }
 
-/// Returns the selected jobs with their selected chunks, each once and in numeric order.
+/// Returns the selected rows, each once and in the order of their jobs.
 fn select(
     connection: &mut Connection,
-    words: &[Selector],
-) -> Result<Vec<(JobRecord, Vec<ChunkRecord>)>, Failure> {
-    let mut selected = BTreeMap::new();
+    words: &[RowSelector],
+) -> Result<Vec<SelectedRows>, Failure> {
+    let mut parts = Vec::new();
     let mut whole_jobs = Vec::new();
-    for word in words {
+    for RowSelector(word) in words {
+        if let Some(rows) = connection.select_rows(word, Versions::Newest)? {
+            parts.extend(rows.into_rows()?);
+            continue;
+        }
+
+        let mut word = word.parse()?;
+        connection.settle(&mut word)?;
         match word {
-            Selector::Jobs(jobs) => whole_jobs.push(jobs.clone()),
+            Selector::Jobs(jobs) => whole_jobs.push(jobs),
             Selector::Chunks(selector) => {
                 let job = connection.job(&selector.job)?;
-                let more = select_chunks(connection, &job, selector)?;
-
-                let (_, chunks) = selected.entry(job.number).or_insert((job, Vec::new()));
-                chunks.extend(more);
-                chunks.sort_by_key(|chunk| chunk.chunk);
-                chunks.dedup_by_key(|chunk| chunk.chunk);
+                let chunks = select_chunks(connection, &job, &selector)?;
+                parts.push(connection.plain_rows(job, chunks)?);
             }
         }
     }
-
     if !whole_jobs.is_empty() {
         for job in connection.select_parts(&JobSelector::union(&whole_jobs), true)? {
             let chunks = connection.chunks(job.job)?;
-            selected.insert(job.number, (job, chunks));
+            parts.push(connection.plain_rows(job, chunks)?);
+        }
+    }
+
+    let mut selected = BTreeMap::<_, SelectedRows>::new();
+    for part in parts {
+        match selected.entry((part.job.number, part.is_left_out)) {
+            Entry::Vacant(entry) => drop(entry.insert(part)),
+            Entry::Occupied(entry) => {
+                let chunks = &mut entry.into_mut().chunks;
+                chunks.extend(part.chunks);
+                chunks.sort_by_key(|chunk| chunk.chunk);
+                chunks.dedup_by_key(|chunk| chunk.chunk);
+            }
         }
     }
     Ok(selected.into_values().collect())
@@ -126,15 +151,19 @@ fn write_csv(table: &ResultTable) -> Result<(), csv::Error> {
     Ok(text.flush()?)
 }
 
-/// Formats the table for a terminal. Numeric columns are right-aligned.
-fn aligned(output: &Output, table: &ResultTable) -> String {
+/// Formats the table for a terminal. Numeric columns are right-aligned. Last values share the columns
+/// of final ones, because the state tells them apart.
+fn aligned(output: &Output, table: &ResultTable, is_grouped: bool) -> String {
     let mut headers = Vec::new();
     let mut rows = vec![Vec::new(); table.rows.len()];
     for column in &table.columns {
+        if matches!(column.kind, ColumnKind::LastField(_)) {
+            continue;
+        }
         let cells: Vec<String> = table
             .rows
             .iter()
-            .map(|row| cell(row, column.kind))
+            .map(|row| cell(row, column.kind, is_grouped))
             .collect();
         if column.kind == ColumnKind::LAST_LINE && cells.iter().all(String::is_empty) {
             continue;
@@ -158,9 +187,21 @@ fn aligned(output: &Output, table: &ResultTable) -> String {
     output.table_with_expendable(&headers, &rows, &["memory", "exit_code", "seconds"])
 }
 
-fn cell(row: &ResultRow, column: ColumnKind) -> String {
+fn cell(row: &ResultRow, column: ColumnKind, is_grouped: bool) -> String {
+    if let ColumnKind::Field(position) = column {
+        match row.value(column) {
+            Value::Null => return printable(&row.text(ColumnKind::LastField(position))),
+            Value::Number(number) if is_grouped && number.is_f64() => {
+                let short = format!("{:.4e}", number.as_f64().unwrap_or_default());
+                return json!(short.parse::<f64>().ok()).to_string();
+            }
+            _ => {}
+        }
+    }
+
     match column.word() {
         "last_line" if row.has_fields() => String::new(),
+        "left_out" => if row.value(column) == true { "yes" } else { "" }.into(),
         "memory_bytes" => row.value(column).as_u64().map_or_default(size_text),
         _ => printable(&row.text(column)),
     }

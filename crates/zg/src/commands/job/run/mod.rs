@@ -13,6 +13,7 @@ use client::{
 use slurm::TaskInput;
 use submit::Caller;
 use submit::draft::PreparedJobs;
+use submit::resume::record_output;
 use terminal::context::{CommandResult, Context};
 use terminal::job::survive_outages;
 use terminal::output::{Output, eprint};
@@ -76,7 +77,7 @@ impl RunCommand {
         self.job.check()?;
         self.attendance.check(true)?;
         if self.job.dry_run {
-            self.job.print_commands(context)
+            self.job.print_dry_run(context, caller)
         } else {
             self.run(context, caller)
         }
@@ -160,6 +161,7 @@ impl PreparedRun {
             file_requests::attend(connection.cluster(), jobs, WithoutTerminal::Deny);
         }
 
+        record_output(graph.jobs[0].job);
         let number = submitted.number;
         let is_graph = graph.jobs.len() > 1;
         if let Some(warning) = connection.budget_warning_for(submitted, &graph.jobs) {
@@ -214,7 +216,7 @@ impl PreparedRun {
         let mut record = None;
         if is_graph || is_cached || deliveries.has_directories() || shows_summary {
             let ended = connection.job_by_id(submitted.job)?;
-            note_reuse(output, &ended);
+            note_reuse(&mut connection, output, &ended)?;
             let is_finished = ended.state == JobState::Finished;
             let report = if shows_summary && is_finished && self.attendance.get.is_some() {
                 GetReport::Nothing
@@ -280,7 +282,7 @@ pub fn run_request(context: &Context, mut request: JobRequest, input: TaskInput)
         command,
         request,
         file: None,
-        resume: None,
+        resume: Default::default(),
         dry_run: false,
     };
     RunCommand {
@@ -353,6 +355,7 @@ impl JobPrinting<'_> {
         let is_graph = jobs.len() > 1;
         let exit_max = if is_graph { 1 } else { u8::MAX };
 
+        let options = self.options.of_stages(is_graph);
         let mut printed = Printed::default();
         for (job, draft, table) in jobs {
             let mut printer = Printer::new(
@@ -362,9 +365,8 @@ impl JobPrinting<'_> {
                 draft,
                 table,
                 self.output,
-                self.options,
+                options,
             )?;
-            printer.is_one_of_several = is_graph;
             let mut served = Ok(());
             let outcome = printer.print_while(|connection| {
                 served = self

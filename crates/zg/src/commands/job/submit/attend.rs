@@ -9,6 +9,7 @@ use client::{Connection, GraphDraft, JobDraft, LoadedTable, Streams, Submitted};
 use job::is_url;
 use serde_json::json;
 use submit::draft::{PreparedJobs, ResultTarget};
+use submit::resume::record_output;
 use submit::url;
 use terminal::context::CommandResult;
 use terminal::job::survive_outages;
@@ -159,6 +160,7 @@ impl Attendance {
         } = prepared;
         let has_workspace = file_requests::start_for(connection.cluster(), output, &jobs);
         let puts = deliveries.submit_writes(connection, output, submitted)?;
+        record_output(jobs[0].job);
         print_submitted(output, &submitted, jobs.len());
         if let Some(warning) = connection.budget_warning_for(submitted, &jobs) {
             eprint(&format!("{warning}\n"));
@@ -173,20 +175,14 @@ impl Attendance {
         }
         survive_outages(connection, output, submitted.number);
         let streams = Streams::new(connection.cluster());
+        let options = self.printing.of_stages(jobs.len() > 1);
         let mut output_failure = None;
         for (job, draft, table) in numbered(submitted, jobs, tables)
             .into_iter()
             .filter(|_| self.follow)
         {
-            let mut printer = Printer::new(
-                connection,
-                &streams,
-                job,
-                draft,
-                table,
-                output,
-                self.printing,
-            )?;
+            let mut printer =
+                Printer::new(connection, &streams, job, draft, table, output, options)?;
             let mut served = Ok(());
             printer.print_while(|connection| {
                 served =
@@ -205,7 +201,7 @@ impl Attendance {
             }
         };
 
-        note_reuse(output, &ended);
+        note_reuse(connection, output, &ended)?;
         let report = if self.follow {
             GetReport::Note
         } else {

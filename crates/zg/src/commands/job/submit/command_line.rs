@@ -10,7 +10,8 @@ use client::request::{COMMON, CacheChoice, Referents, StoredSource, Text};
 use client::{Connection, JobRequest, ReadError};
 use job::{ChunkValues, TemplateNames, shell_word};
 use submit::Caller;
-use submit::draft::{self, PreparedJobs, graph_file};
+use submit::draft::{self, PrepareOptions, PreparedJobs, graph_file};
+use submit::resume::{Resume, StagePlan};
 use submit::table::{Cells, LocalRows, RemoteRows};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
@@ -44,19 +45,60 @@ pub struct JobCommandLine {
         help_heading = "Command and environment"
     )]
     pub file: Option<PathBuf>,
-    /// Rerun only the unfinished or changed chunks of an earlier job or graph
+    #[command(flatten)]
+    pub resume: ResumeOptions,
+    /// Print the command of each chunk without submitting the job
     ///
-    /// A finished row keeps its result if its values, its own input files, its job: inputs and any
-    /// {#} in its command are unchanged, whatever happened to the code. A row's own files are those
-    /// of --each-file, and of --input or --stdin with a placeholder. JOB defaults to your newest
-    /// job from this directory with the same command, or your newest graph with the same name.
-    /// With --checkpoint, the unfinished chunks continue from their checkpoints.
+    /// With --resume or --file, print how many chunks of each job would run, and why.
+    #[arg(long, help_heading = "Command and environment")]
+    pub dry_run: bool,
+}
+
+#[derive(Args, Default)]
+pub struct ResumeOptions {
+    /// Keep the results of an earlier job or graph, and run only new, unfinished and changed rows
+    ///
+    /// A row runs again if its values, its job: inputs, or a file that its cells or placeholders name
+    /// have changed. Any other change, such as an edit of the script, is listed, and you decide
+    /// about it. JOB defaults to your newest job from this directory with the same name or command,
+    /// and may still be running. With --checkpoint, the unfinished chunks continue from their
+    /// checkpoints.
     #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(help_heading = COMMON)]
-    pub resume: Option<String>,
-    /// Print the command of each chunk without submitting the job
-    #[arg(long, conflicts_with_all = ["file", "resume"], help_heading = "Command and environment")]
-    pub dry_run: bool,
+    resume: Option<String>,
+    /// With --resume, keep the results even if the code or a shared input has changed
+    #[arg(long, requires = "resume", help_heading = "Command and environment")]
+    keep_results: bool,
+    /// With --resume, the value that a new parameter has in the earlier rows
+    #[arg(long, requires = "resume", value_name = "NAME=VALUE", value_parser = old_value)]
+    #[arg(help_heading = "Command and environment")]
+    old_value: Vec<(String, String)>,
+    /// The script that submits the job, whose edits are no change
+    #[arg(long, requires = "resume", hide = true)]
+    submitted_by: Vec<PathBuf>,
+}
+
+fn old_value(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("write NAME=VALUE")?;
+    Ok((name.into(), value.into()))
+}
+
+impl ResumeOptions {
+    fn into_options(self, is_dry_run: bool) -> PrepareOptions {
+        let old_values = self.old_value.into_iter();
+        let resume = self.resume.map(|job| Resume {
+            job: Some(job).filter(|job| !job.is_empty()),
+            keeps_results: self.keep_results,
+            old_values: old_values
+                .map(|(name, value)| (name, value.into()))
+                .collect(),
+        });
+        PrepareOptions {
+            resume,
+            sources: self.submitted_by,
+            is_dry_run,
+        }
+    }
 }
 
 impl JobCommandLine {
@@ -84,20 +126,34 @@ impl JobCommandLine {
         caller: Caller,
         output: &Output,
     ) -> Result<PreparedJobs, Failure> {
-        let resume = self.resume.as_deref();
+        let options = &self.resume.into_options(self.dry_run);
         if let Some(file) = &self.file {
-            return graph_file::prepare(connection, file, self.request, resume, caller, output);
+            return graph_file::prepare(connection, file, self.request, options, caller, output);
         }
 
         let request = JobRequest {
             command: self.command,
             ..self.request
         };
-        draft::prepare(connection, request, resume, caller, output)
+        draft::prepare(connection, request, options, caller, output)
     }
 
-    /// `--dry-run`: prints each chunk's command as a line for a shell.
-    pub fn print_commands(self, context: &Context) -> CommandResult {
+    /// `--dry-run`: prints what would run.
+    pub fn print_dry_run(self, context: &Context, caller: Caller) -> CommandResult {
+        if self.file.is_none() && self.resume.resume.is_none() {
+            return self.print_commands(context);
+        }
+
+        let output = &context.output;
+        let plans = self.prepare(&mut context.connect()?, caller, output)?.plans;
+        output.value("jobs", plans.iter().map(StagePlan::json).collect(), || {
+            plans.iter().map(|plan| plan.text() + "\n").collect()
+        });
+        Ok(0)
+    }
+
+    /// Prints each chunk's command as a line for a shell.
+    fn print_commands(self, context: &Context) -> CommandResult {
         let output = &context.output;
         let request = draft::with_script_options(
             JobRequest {

@@ -45,7 +45,7 @@ impl SubmitCommand {
         self.job.check()?;
         self.attendance.check(false)?;
         if self.job.dry_run {
-            return self.job.print_commands(context);
+            return self.job.print_dry_run(context, Caller::Detached);
         }
 
         let mut connection = context.connect()?;
