@@ -33,6 +33,7 @@ _TIMEOUT = 120
 # Bytes of a file that are sent or received at a time.
 _BLOCK_SIZE = 1 << 20
 _OUT_OF_REACH = "out of reach"
+_FIELD_KINDS = ("field", "last_field")
 
 
 def print_note(line: str) -> None:
@@ -189,11 +190,26 @@ class Client:
 
         The project directory and the environment are uploaded as by `zg submit`. `input` also
         accepts local paths. The job keeps running after this program has ended.
+
+        `resume=True` continues a study as `--resume` does, also with `keep_results=True` and
+        `old_value={"seed": 1}`. An edit of the calling script or notebook is no change, unless the
+        command names it.
         """
+        resuming = _resume_arguments(flags)
+        if resuming:
+            return self._resume(flags if command is None else {**flags, "command": command}, resuming)
+
         # A repeated request must not submit a second job.
         key = flags.pop("idempotency_key", None) or str(uuid.uuid4())
         definition = self.define(flags if command is None else {**flags, "command": command})
         return self.submit_definition({**definition, "idempotency_key": key})
+
+    def _resume(self, request: dict[str, Any], arguments: list[str]) -> Job:
+        zg = self.zg()
+        if zg is None:
+            raise ValueError(f"resume needs zg, which {self.why_no_zg()}")
+        submitted = zg.submit(request, *arguments)["job"]
+        return Job(self, submitted["id"], submitted["number"])
 
     def define(self, request: dict[str, Any], **options: Any) -> dict[str, Any]:
         """Internal: stores the local files that a job needs, and returns its definition.
@@ -359,21 +375,25 @@ class Job:
             yield from page
             query["after"] = page[-1]["chunk"]
 
-    def table(self, sort: Optional[str] = None, descending: bool = False) -> list[dict[str, Any]]:
+    def table(self, sort: Optional[str] = None, descending: bool = False, study: bool = False) -> list[dict[str, Any]]:
         """Returns the rows of `zg table`, such as for `pandas.DataFrame(job.table())`.
 
-        A row has the parameters of a chunk, the fields of its last line if that is a JSON object,
-        and how it has ended. A parameter is a number if all of its values are plain numbers, unlike
-        `007` or `3.10`. `sort` names a column. Missing values are `None`.
+        A row has the parameters of a chunk, the fields of the last JSON object that it has printed,
+        and how it has ended. An unfinished chunk has its fields in columns such as `last.loss`. A
+        parameter is a number if all of its values are plain numbers, unlike `007` or `3.10`. `sort`
+        names a column. `study` adds the rows of resumed jobs that this one has left out. Missing
+        values are `None`.
         """
-        query = {"sort": sort, "descending": int(descending)} if sort else None
+        query: dict[str, Any] = {"sort": sort, "descending": int(descending)} if sort else {}
+        if study:
+            query["study"] = 1
         table = self.client.request("GET", f"/jobs/{self.id}/table", query=query)
         if table["unreadable"]:
             message = f"cannot read the output of chunk {self.number}.{table['unreadable'][0]}"
             raise ZigguratError(404, "not_found", message, f"See: zg table {self.number}")
 
         numeric = [column["name"] for column in table["columns"] if column["numeric"]]
-        fields = [column["name"] for column in table["columns"] if column["kind"] == "field"]
+        fields = [column["name"] for column in table["columns"] if column["kind"] in _FIELD_KINDS]
         for row in table["rows"]:
             for name in numeric:
                 row[name] = json.loads(row[name])
@@ -411,6 +431,31 @@ class Job:
                 files.extractall(
                     directory, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {})
                 )
+
+
+def _resume_arguments(flags: dict[str, Any]) -> list[str]:
+    """Takes the options of `--resume` out of `flags`, and returns them as arguments of `zg`."""
+    resume = flags.pop("resume", None)
+    keeps_results = flags.pop("keep_results", False)
+    old_values = flags.pop("old_value", None) or []
+    if not resume:
+        return []
+
+    if isinstance(resume, Job):
+        resume = resume.id
+    if isinstance(old_values, dict):
+        old_values = [f"{name}={value}" for name, value in old_values.items()]
+    elif isinstance(old_values, str):
+        old_values = [old_values]
+
+    arguments = ["--resume" if resume is True else f"--resume={resume}"]
+    arguments += ["--keep-results"] if keeps_results else []
+    arguments += [f"--old-value={value}" for value in old_values]
+
+    # Jupyter sets `__session__` to the path of the notebook.
+    main = sys.modules["__main__"]
+    callers = [getattr(main, name, None) for name in ("__file__", "__session__")]
+    return arguments + [f"--submitted-by={path}" for path in callers if isinstance(path, str)]
 
 
 def _error(status: int, content: bytes) -> ZigguratError:

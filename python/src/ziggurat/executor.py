@@ -60,7 +60,8 @@ Seconds = Union[float, str, datetime.timedelta]
 # `cache`, a trusted worker could pass on a result that the worker of another account has made.
 _RESERVED = """array command shell program program_file noop entries param table
     each_line each_file each_row replace jobs output keep stdout stderr max_fails retry_on
-    retry_wait signal idempotency_key redundancy cache stdin host_stdin""".split()
+    retry_wait signal idempotency_key redundancy cache stdin host_stdin
+    resume keep_results old_value""".split()
 _UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 # The dispatchers that may have work.

@@ -86,16 +86,20 @@ class Zg:
 
         Returns the job's definition, and the notes.
         """
+        printed = self.submit(request, "--store-only", **options)
+        return printed["spec"], printed["notes"]
+
+    def submit(self, request: dict[str, Any], *arguments: str, **options: Any) -> Any:
+        """Runs `zg submit` for a request, and returns the JSON that it prints."""
         with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
             json.dump(request, file, default=os.fspath)
             file.flush()
             try:
-                printed = self.run("submit", "--store-only", "--file", file.name, **options)
+                return self.run("submit", *arguments, "--file", file.name, **options)
             except ZigguratError as error:
                 raise ZigguratError(
                     error.status, error.code, str(error).replace(f"{file.name}: ", "")
                 ) from None
-        return printed["spec"], printed["notes"]
 
 
 def error_of(stderr: bytes, exit_code: int) -> ZigguratError:
