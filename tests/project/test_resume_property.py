@@ -81,10 +81,10 @@ class Study:
         rows = "".join(f"{site},{dose}\n" for site, dose in self.doses.items())
         self.ann.write({"sheet.csv": f"site,dose\n{rows}"})
 
-    def expected(self):
-        lines = [COMMAND.format(site=site, dose=dose) for site, dose in self.doses.items()]
+    def expected(self, doses):
+        lines = [COMMAND.format(site=site, dose=dose) for site, dose in doses.items()]
         script = f"export RATE={self.rate}; {'; '.join(lines)}; rm result"
-        return dict(zip(self.doses, self.ann.ok(script).splitlines()))
+        return dict(zip(doses, self.ann.ok(script).splitlines()))
 
 
 @pytest.mark.parametrize(
@@ -97,7 +97,7 @@ class Study:
 )
 @pytest.mark.parametrize("has_git", [True, False], ids=["git", "plain"])
 @pytest.mark.needs("git")
-def test_the_latest_rows_of_a_resumed_study_equal_a_fresh_run(ann, steps, options, has_git):
+def test_the_rows_of_a_resumed_study_equal_a_fresh_run(ann, steps, options, has_git):
     study = Study(ann, random.Random(SEED))
     own = [path for site in SITES for path in [f"data/{site}", f"rows/{site}/1"]]
     ann.write({"work.sh": PROGRAM, ".gitignore": "ignored\nout\n"})
@@ -127,10 +127,14 @@ def test_the_latest_rows_of_a_resumed_study_equal_a_fresh_run(ann, steps, option
             seen.clear()
 
         rows = list(csv.DictReader(io.StringIO(ann.ok("zg table last"))))
-        expected = study.expected()
+        expected = study.expected(study.doses)
         assert {row["site"]: row["last_line"] for row in rows} == expected, report
         for site, value in expected.items():
             assert ann.ok(f"cat out/site={site}/result") == f"{value}\n", report
+
+        for row in csv.DictReader(io.StringIO(ann.ok("zg table s"))):
+            local = study.expected({row["site"]: row["dose"]})
+            assert {row["site"]: row["last_line"]} == local, f"a row that is left out\n{report}"
 
         stamps = ann.succeeds("zg logs last --stderr").output.split()
         for (site, dose), stamp in zip(study.doses.items(), stamps):

@@ -33,7 +33,7 @@ def test_rows_that_are_left_out_stay_in_the_study(ann):
     ann.ok("ls latest", "x=2\nx=3\n")
     ann.ok("zg get s all > /dev/null; cat all/*/o", "1\n2\n3\n")
     ann.ok("zg get s/x=1/o one > /dev/null; find one -type f", "one/x=1/o\n")
-    ann.fails("zg logs s/x=4", "has no row x=4")
+    ann.fails("zg logs s/x=4", "no row matches s/x=4")
 
     grown = "--param x=1-3 --param k=1,2 -- sh f.sh {x} {k}"
     ann.fails(f"{run} {grown}", "--old-value k=VALUE")
@@ -49,7 +49,7 @@ def test_rows_that_are_left_out_stay_in_the_study(ann):
 @pytest.mark.ci
 def test_a_kept_row_has_its_code_after_its_job_is_removed(ann):
     ann.write({"f.sh": "echo old $1"})
-    ann.ok("zg run --name s --param x=1 -- sh f.sh {x} > first.log; zg table s > table.csv")
+    ann.ok("zg run --name s --param x=1 -- sh f.sh {x} 2>&1 | tee first.log; zg table s > table.csv")
     first = number(ann)
 
     ann.write({"f.sh": "echo new $1"})
@@ -88,12 +88,12 @@ def test_rows_are_added_to_a_running_sweep_and_canceled_by_their_values(ann):
 
     running = ["0 finished 0 ", "500 running  500", "600 running  600"]
     until("the rows run", lambda: last_values() == running)
-    ann.notes(f"{line} x=0,1,500", "1 of 3", "1 more are left to the running job")
+    ann.notes(f"{line} x=0,1,500", "1 of 3", "the running job computes 1 more")
     running.insert(1, "1 finished 1 ")
     until("the new row has finished", lambda: last_values() == running)
 
     ann.ok("zg cancel s/x=500")
-    ann.run("zg wait last")
+    until("the row keeps its values", lambda: "500 canceled  500" in last_values())
     assert cells(ann, f"{first}", "state")[0] == "running"
     ann.ok(f"zg cancel s; zg wait {first} --ignore-failures")
     until("the canceled rows have their values", lambda: "600 canceled  600" in last_values())
@@ -117,7 +117,7 @@ def test_a_resumed_pipeline_waits_for_the_running_one(ann):
     first = number(ann, "p")
 
     ann.write({"rows": "c\na\n", "data/c": "C"})
-    plan = "1 of 2 chunks would run: 1 new (row line=c); 1 are left to the running job\n"
+    plan = "1 of 2 chunks would run: 1 new (row line=c); the running job computes 1 more\n"
     ann.ok("zg run --file p.toml --resume --dry-run", f"one: {plan}two: {plan}")
     ann.ok("zg submit --file p.toml --resume")
     second = number(ann, "p")
@@ -130,6 +130,23 @@ def test_a_resumed_pipeline_waits_for_the_running_one(ann):
 
     ended = ann.succeeds("zg run --file p.toml --resume")
     assert [line.count("2 of 2") for line in ended.error.splitlines()] == [1, 1], ended
+
+
+@pytest.mark.ci
+def test_a_row_that_is_left_out_leaves_every_stage_when_its_file_changes(ann):
+    stages = '[[job]]\nname = "one"\neach_row = "s.csv"\nshell = "cp data/{site} o"\n'
+    stages += '[[job]]\nname = "two"\ninput = ["job:one.{#}/o"]\nshell = "cat o"\n'
+    ann.write({"p.toml": stages, "s.csv": "site\na\nb\n", "data/a": "1", "data/b": "2"})
+    line = "zg run --file p.toml --resume"
+    ann.ok(line)
+
+    ann.write({"s.csv": "site\nc\n", "data/a": "100", "data/c": "3"})
+    for _ in range(2):
+        ann.ok(line)
+        assert cells(ann, "p/two", "site", "last_line") == ["b 2", "c 3"]
+
+    ann.write({"s.csv": "site\na\n"})
+    ann.ok(line, "100")
 
 
 @pytest.mark.slow
@@ -160,6 +177,8 @@ def test_a_rebuilt_program_is_a_change_but_a_cache_is_not(ann):
     ann.ok(f"chmod +x target/tool; {line}", "1\n")
 
     ann.notes(f"touch target/lock; {line}", "1 of 1")
+    rows = "zg run --resume --each-file 'target/*.txt' -- cat {file}"
+    ann.ok(f"echo 1 > target/a.txt; {rows}; echo 2 > target/a.txt; {rows}", "1\n2\n")
     ann.fails(f"echo 'echo 2' >> target/tool; {line}", ": target/tool. ")
 
 

@@ -39,6 +39,8 @@ pub struct StudyJob {
     pub chunks: Vec<ChunkRecord>,
     /// The chunks whose rows no later job has.
     pub rows: ChunkSet,
+    /// See `JobStudy::outdated`.
+    pub outdated: ChunkSet,
 }
 
 impl StudyTable {
@@ -153,6 +155,7 @@ impl Connection {
 
             jobs.push(StudyJob {
                 kept: self.study_record(&record)?,
+                outdated: study.outdated.get(&record.job).cloned().unwrap_or_default(),
                 record,
                 table,
                 chunks,

@@ -49,7 +49,7 @@ pub use complete::with_followed_chunks;
 #[derive(Clone, Debug, Default)]
 pub struct PrepareOptions {
     pub resume: Option<Resume>,
-    /// The files that define the jobs, such as the script that submits them.
+    /// The files that define the jobs, such as the notebook that submits them.
     pub sources: Vec<PathBuf>,
     /// If true, the jobs are only planned, and their files are not stored.
     pub is_dry_run: bool,

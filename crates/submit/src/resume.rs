@@ -256,8 +256,12 @@ impl Planner<'_> {
                     (earlier.record.job, earlier.chunks[*chunk as usize].clone()),
                 );
             }
-            for earlier in &stage.study.jobs {
-                parents.add_earlier(&earlier.draft, &earlier.of_study)?;
+            for (version, earlier) in stage.study.jobs.iter().enumerate() {
+                parents.add_earlier(
+                    &earlier.draft,
+                    &earlier.of_study,
+                    decision.rows.outdated.get(version),
+                )?;
             }
             parents.add_new(new.draft, new.table, kept)?;
             decisions.push(Some(decision));
@@ -274,7 +278,8 @@ impl Planner<'_> {
             let records = &stage.study.jobs[version].of_study.chunks;
             let has_result = |chunk: &u32| {
                 let state = records[*chunk as usize].state;
-                state == ChunkState::Finished || !state.is_terminal()
+                !rows.outdated[version].contains(*chunk)
+                    && (state == ChunkState::Finished || !state.is_terminal())
             };
             left_out.extend(
                 chunks
@@ -294,13 +299,19 @@ impl Planner<'_> {
         }
 
         let changes = self.changes.of_all_rows(self.connection, stage)?;
-        let mixes_versions = !changes.is_empty();
         let is_left_to_cache = stage.new.draft.spec.cache.is_some()
+            && !self.keeps_results
             && !keeps_rows
             && left_out
                 .iter()
                 .all(|source| rows::has_reads(stage, *source));
-        if !self.keeps_results && !is_left_to_cache {
+        let mixes_versions = !changes.is_empty() && !is_left_to_cache;
+        if is_left_to_cache && !changes.is_empty() {
+            // Only a worker can check the reads of a row, which it does if the row returns.
+            rows.report.outdated += left_out.len() as u64;
+            rows.outdated.clone_from(&rows.left_out);
+            rows.left_out.clear();
+        } else if !self.keeps_results {
             rows.report.changes = changes;
         }
         Ok(Decision {
@@ -367,6 +378,10 @@ fn join_study(draft: &mut JobDraft, study: &EarlierStudy, decision: &Decision) -
             || !record.state.is_terminal()
         {
             own.earlier.push(record.job);
+        }
+
+        if let Some(outdated) = rows.outdated.get(version).filter(|rows| !rows.is_empty()) {
+            own.outdated.insert(record.job, outdated.clone());
         }
 
         let is_open =

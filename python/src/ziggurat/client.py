@@ -192,8 +192,7 @@ class Client:
         accepts local paths. The job keeps running after this program has ended.
 
         `resume=True` continues a study as `--resume` does, also with `keep_results=True` and
-        `old_value={"seed": 1}`. An edit of the calling script or notebook is no change, unless the
-        command names it.
+        `old_value={"seed": 1}`. An edit of the calling notebook is no change.
         """
         resuming = _resume_arguments(flags)
         if resuming:
@@ -453,9 +452,8 @@ def _resume_arguments(flags: dict[str, Any]) -> list[str]:
     arguments += [f"--old-value={value}" for value in old_values]
 
     # Jupyter sets `__session__` to the path of the notebook.
-    main = sys.modules["__main__"]
-    callers = [getattr(main, name, None) for name in ("__file__", "__session__")]
-    return arguments + [f"--submitted-by={path}" for path in callers if isinstance(path, str)]
+    notebook = getattr(sys.modules["__main__"], "__session__", None)
+    return arguments + ([f"--submitted-by={notebook}"] if isinstance(notebook, str) else [])
 
 
 def _error(status: int, content: bytes) -> ZigguratError:

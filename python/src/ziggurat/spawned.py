@@ -76,7 +76,7 @@ def spawn(
     ended.
 
     Its table has the columns `item` and `value`. Other options are the same as for `zg submit`,
-    such as `name="sweep"`, `gpus=1` or `retries=2`.
+    such as `name="sweep"`, `gpus=1` or `retries=2`, except for `resume` and `cache`.
     """
     check_options(flags, allowed={"jobs", "max_fails", "retry_on", "retry_wait"})
     client = client or Client()

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{ChunkRange, JobId};
+use crate::{ChunkRange, ChunkSet, JobId};
 
 /// The part of a spec that makes its job the newest of a study.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
@@ -24,6 +24,10 @@ pub struct JobStudy {
     /// sorted by `AwaitedRange::earlier`.
     #[bilrost(tag(4), encoding(map<general, packed>))]
     pub awaited: BTreeMap<JobId, Vec<AwaitedRange>>,
+    /// For each earlier job, the chunks of rows that were left out, and whose inputs have changed
+    /// since. They no longer belong to the study.
+    #[bilrost(5)]
+    pub outdated: BTreeMap<JobId, ChunkSet>,
 }
 
 /// Chunks that wait for the same rows of an earlier job. Each takes over the result if that row

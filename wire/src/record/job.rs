@@ -196,7 +196,6 @@ impl JobRecord {
 /// What a job has taken over from earlier jobs.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct StudyRecord {
-    /// Without `JobStudy::awaited` once the job has ended.
     #[bilrost(1)]
     pub study: JobStudy,
     /// The kept results, by the number of the job that has computed them.

@@ -10,6 +10,7 @@ use wire::{ChunkRange, ChunkSet, ChunkState, ErrorCode};
 use super::{OldValues, StudyJob};
 use crate::escape::printable;
 use crate::jobs::selection::parts_of;
+use crate::jobs::selector::can_be_name;
 use crate::report::{Failure, listed};
 use crate::{ClientError, Connection, LoadedTable, split_job};
 
@@ -28,6 +29,7 @@ pub struct RowSelection {
     /// The named job, stage or graph.
     pub found: JobRecord,
     pub parts: Vec<SelectedRows>,
+    word: String,
     /// True if values of columns have limited the rows.
     pub is_filtered: bool,
     /// The selector after the job and the stage; empty if it ends there.
@@ -62,15 +64,23 @@ impl RowSelection {
             return Ok(self.parts);
         }
 
-        let number = self.found.number;
-        let path = printable(self.path.as_bytes());
-        let message = match self.found.num_jobs {
-            Some(_) => format!("graph {number} has no stage or row {path}"),
-            None => format!("job {number} has no row {path}"),
-        };
-        Err(Failure::new(ErrorCode::NotFound, message).hint(format!(
-            "Select rows as in {number}/COLUMN=VALUE. See: zg table {number}"
-        )))
+        let word = printable(self.word.as_bytes());
+        let mut columns = Vec::from_iter(
+            self.parts
+                .iter()
+                .flat_map(|part| part.table.table.columns()),
+        );
+        columns.sort_unstable();
+        columns.dedup();
+
+        let mut hint = "Select rows as in NAME/COLUMN=VALUE, or NAME/STAGE/COLUMN=VALUE".to_owned();
+        if !columns.is_empty() {
+            hint += &format!(
+                ". The columns are {}",
+                printable(columns.join(", ").as_bytes())
+            );
+        }
+        Err(Failure::new(ErrorCode::NotFound, format!("no row matches {word}")).hint(hint))
     }
 }
 
@@ -108,14 +118,15 @@ impl Connection {
         word: &str,
         versions: Versions,
     ) -> Result<Option<RowSelection>, Failure> {
+        if !word.contains('/') && !word.starts_with("name:") && !can_be_name(word) {
+            return Ok(None);
+        }
         let Some((mut found, is_name, mut path)) = self.split_selector(word)? else {
             return Ok(None);
         };
         let is_study = is_name && found.is_resumed;
-        if !is_study && found.num_jobs.is_none() && !path.contains('=') {
-            return Ok(None);
-        }
-        if !is_study && path.is_empty() {
+        let may_be_stage = found.num_jobs.is_some() && !path.is_empty();
+        if !is_study && !may_be_stage && !path.contains('=') {
             return Ok(None);
         }
 
@@ -148,6 +159,7 @@ impl Connection {
         Ok(Some(RowSelection {
             found,
             parts,
+            word: word.into(),
             is_filtered: rest.len() < path.len(),
             path: path.into(),
             rest: rest.into(),
@@ -164,7 +176,7 @@ impl Connection {
         for end in [word.len()].into_iter().chain(slashes) {
             let name = &word[..end];
             let path = word[end..].trim_matches('/');
-            if name.is_empty() || name == "all" {
+            if name.is_empty() {
                 return Ok(None);
             }
 
@@ -222,10 +234,11 @@ fn rows_of_study(jobs: Vec<StudyJob>, versions: Versions) -> Vec<SelectedRows> {
     // For each job, the rows of the latest command and those that it has left out.
     let mut shown: Vec<[ChunkSet; 2]> = vec![Default::default(); jobs.len()];
     for (position, job) in jobs.iter().enumerate() {
-        let rows = match versions {
-            Versions::Newest => job.rows.clone(),
-            Versions::All => ChunkSet::full(job.chunks.len() as u32),
-        };
+        let mut rows = ChunkSet::full(job.chunks.len() as u32);
+        if versions == Versions::Newest {
+            rows.clone_from(&job.rows);
+            rows.subtract(&job.outdated);
+        }
         shown[position][usize::from(position > 0)].union_with(&rows);
         if versions == Versions::Newest {
             show_awaited(&jobs, position, &mut shown);
@@ -252,15 +265,22 @@ fn rows_of_study(jobs: Vec<StudyJob>, versions: Versions) -> Vec<SelectedRows> {
     parts
 }
 
-/// Replaces the chunks of the job at `position` that wait for an earlier job by the chunks of that.
+/// Replaces the chunks of the job at `position` that wait for an earlier job, or that were canceled
+/// together with it, by the chunks of that job.
 fn show_awaited(jobs: &[StudyJob], position: usize, shown: &mut [[ChunkSet; 2]]) {
     let job = &jobs[position];
     for (older, source) in jobs.iter().enumerate().skip(position + 1) {
         let ranges = job.kept.study.awaited.get(&source.record.job);
         let pairs = |range: &AwaitedRange| range.range().chunks().zip(range.earlier..);
         for (own, earlier) in ranges.into_iter().flatten().flat_map(pairs) {
-            let is_awaited = job.chunks[own as usize].state == ChunkState::Waiting
-                && !source.chunks[earlier as usize].state.is_terminal();
+            let chunk = &job.chunks[own as usize];
+            let run = source.chunks[earlier as usize].state;
+            let is_awaited = if chunk.state == ChunkState::Canceled {
+                chunk.started_at.is_none()
+                    && matches!(run, ChunkState::Canceled | ChunkState::Stopping)
+            } else {
+                chunk.state == ChunkState::Waiting && !run.is_terminal()
+            };
             let set = shown[position].iter().position(|set| set.contains(own));
             if let Some(set) = set.filter(|_| is_awaited) {
                 shown[position][set].remove(ChunkRange::one(own));

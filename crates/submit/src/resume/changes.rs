@@ -12,6 +12,7 @@ use client::explain::difference::{
 };
 use client::report::Failure;
 use client::{Connection, JobDraft};
+use wire::job::JobSpec;
 use wire::path::as_path;
 use wire::stream::ClientStdin;
 
@@ -21,6 +22,7 @@ use super::own_files::OwnFiles;
 use super::snapshot::{Present, Snapshot};
 use crate::surroundings::Here;
 use crate::url::Import;
+use crate::workspace::software::is_environment;
 
 /// A new job with the study that it continues.
 #[derive(Clone, Copy)]
@@ -84,6 +86,42 @@ impl<'a> Changes<'a> {
             return Ok(false);
         }
 
+        // A path that did not exist when the row ran may be its output in a shared directory.
+        let has_other_fingerprint = before != now && (before.is_some() || is_input);
+        let found = self.compare(connection, stage, version, path)?;
+        Ok(found.unwrap_or(has_other_fingerprint))
+    }
+
+    /// Like `has_changed_for_row`, for a row that the new job does not have, and has no fingerprints
+    /// of.
+    pub(super) fn has_changed_for_old_row(
+        &mut self,
+        connection: &mut Connection,
+        stage: Stage<'_>,
+        version: usize,
+        path: &[u8],
+    ) -> Result<bool, Failure> {
+        if let Some(has_changed) = self.compare(connection, stage, version, path)? {
+            return Ok(has_changed);
+        }
+
+        let earlier = &stage.study.jobs[version];
+        let fingerprints = &stage.new.local.fingerprints;
+        if fingerprints.get(path).is_some() {
+            return Ok(earlier.fingerprints.has_changed(fingerprints, path));
+        }
+        Ok(is_in_place(&earlier.draft.spec, as_path(path))
+            && earlier.fingerprints.has_changed_in_place(path))
+    }
+
+    /// Compares a path by the layers. `None` if they show no change, but may not show all.
+    fn compare(
+        &mut self,
+        connection: &mut Connection,
+        stage: Stage<'_>,
+        version: usize,
+        path: &[u8],
+    ) -> Result<Option<bool>, Failure> {
         let mut is_incomplete = false;
         for path in both_paths(self.here, as_path(path)) {
             let present = self.present(stage);
@@ -93,13 +131,11 @@ impl<'a> Changes<'a> {
             is_incomplete |= found.is_incomplete;
             for change in &found.changes {
                 if !self.own_files.is_result(connection, change)? {
-                    return Ok(true);
+                    return Ok(Some(true));
                 }
             }
         }
-
-        // A path that did not exist when the row ran may be its output in a shared directory.
-        Ok(is_incomplete && before != now && (before.is_some() || is_input))
+        Ok((!is_incomplete).then_some(false))
     }
 
     /// Names the changes that concern all rows of a stage.
@@ -112,8 +148,9 @@ impl<'a> Changes<'a> {
         let new = stage.new.draft;
 
         let mut changed = changed_options(&earlier.draft, new);
-        // The old value of a new column states what the earlier command was equivalent to.
-        changed.retain(|name| !stage.study.adds_columns || name != COMMAND);
+        if stage.study.extends_command {
+            changed.retain(|name| name != COMMAND);
+        }
         if earlier.draft.spec.inputs.client_stdin == ClientStdin::Pipe {
             changed.push("the piped input".into());
         }
@@ -152,7 +189,8 @@ impl<'a> Changes<'a> {
             let is_incidental = (self.sources.contains(path) || self.own_files.is_output(path))
                 && !present.named.contains(path);
             if !is_of_row && !is_incidental && !self.own_files.is_result(connection, &change)? {
-                paths.insert(change.path);
+                let environment = path.ancestors().skip(1).find(|above| is_environment(above));
+                paths.insert(environment.unwrap_or(path).to_owned());
             }
         }
 
@@ -212,6 +250,19 @@ impl<'a> Changes<'a> {
             }
         })
     }
+}
+
+/// True if the chunks of a job have used a local path in a shared directory.
+fn is_in_place(spec: &JobSpec, path: &Path) -> bool {
+    let Ok(real) = path.canonicalize() else {
+        return false;
+    };
+    let Some(workspace) = &spec.project.workspace else {
+        return spec.host.cwd.is_some();
+    };
+
+    let mut shared = workspace.shared.iter().chain(&workspace.in_place);
+    workspace.root_of(&real).is_none() && shared.any(|directory| real.starts_with(directory))
 }
 
 /// The absolute path of a typed one, and its real path if that is another.

@@ -17,8 +17,8 @@ pub(super) struct EarlierStudy {
     pub jobs: Vec<EarlierJob>,
     /// The old values of all columns that were added, including those of the new job.
     pub old_values: OldValues,
-    /// True if the new job adds a column.
-    pub adds_columns: bool,
+    /// True if the new command differs only in that it passes the new columns.
+    pub extends_command: bool,
 }
 
 pub(super) struct EarlierJob {
@@ -55,7 +55,7 @@ pub(super) fn find(
     let found = match word {
         Some(word) if is_single => Some(connection.job(word)?),
         Some(word) => Some(connection.job_or_graph(word)?),
-        None if is_single => newest_job(connection, graph)?,
+        None if is_single => newest_job(connection, graph, &resume.old_values)?,
         None => newest_graph(connection, graph)?,
     };
     let Some(found) = found else {
@@ -122,9 +122,14 @@ fn pair(
             None => return Ok(Err(Mismatch::NewColumn(printable(column.as_bytes())))),
         };
     }
-    let adds_columns = !added.is_empty();
+    let extends_command = !added.is_empty()
+        && extends(
+            &new.spec.command.arguments,
+            &draft.spec.command.arguments,
+            &added,
+        );
     if !allows_other_command
-        && !adds_columns
+        && !extends_command
         && draft.spec.command.arguments != new.spec.command.arguments
     {
         return Ok(Err(Mismatch::Command));
@@ -147,8 +152,34 @@ fn pair(
     Ok(Ok(EarlierStudy {
         jobs,
         old_values: added,
-        adds_columns,
+        extends_command,
     }))
+}
+
+/// True if the command `new` is `old` with the placeholders of the `added` columns. Each either
+/// replaces its old value, or is a further word, which may follow an option.
+fn extends(new: &[Vec<u8>], old: &[Vec<u8>], added: &OldValues) -> bool {
+    let words = |arguments: &[Vec<u8>]| {
+        let line = arguments.join(&b' ');
+        Vec::from_iter(line.split(u8::is_ascii_whitespace).map(Vec::from))
+    };
+    let with_old_values = |word: &Vec<u8>| {
+        added.iter().fold(word.clone(), |word, (column, value)| {
+            job::replace(&word, format!("{{{column}}}").as_bytes(), value).into()
+        })
+    };
+
+    let new = words(new);
+    let mut old = words(old).into_iter().peekable();
+    for (position, word) in new.iter().enumerate() {
+        let passes_column = |word: &Vec<u8>| with_old_values(word) != *word;
+        let is_added = passes_column(word)
+            || word.starts_with(b"-") && new.get(position + 1).is_some_and(passes_column);
+        if old.next_if_eq(&with_old_values(word)).is_none() && !is_added {
+            return false;
+        }
+    }
+    old.next().is_none()
 }
 
 fn refused(job: &JobRecord, why: impl Display) -> Failure {
@@ -167,6 +198,7 @@ fn own_jobs(connection: &mut Connection) -> Result<Vec<JobRecord>, Failure> {
 fn newest_job(
     connection: &mut Connection,
     graph: &GraphDraft,
+    old_values: &OldValues,
 ) -> Result<Option<JobRecord>, Failure> {
     let new = &graph.jobs[0];
     let name = if new.spec.name.is_empty() {
@@ -180,7 +212,8 @@ fn newest_job(
     let is_namesake = |job: &JobRecord| !name.is_empty() && job.name == *name;
     candidates.retain(|job| {
         // A record has only the beginning of its command.
-        let may_match = (name.is_empty() || job.name.is_empty()) && line.starts_with(&job.command);
+        let may_match = (name.is_empty() || job.name.is_empty())
+            && (line.starts_with(&job.command) || !old_values.is_empty());
         job.num_jobs.is_none() && job.job != new.job && (is_namesake(job) || may_match)
     });
     candidates.sort_by_key(|job| !is_namesake(job));
@@ -188,7 +221,10 @@ fn newest_job(
     for job in candidates {
         let command = connection.definition(&job)?.spec.command;
         if command.submit_dir == new.spec.command.submit_dir
-            && (is_namesake(&job) || command.arguments == new.spec.command.arguments)
+            && (is_namesake(&job)
+                || command.arguments == new.spec.command.arguments
+                || !old_values.is_empty()
+                    && extends(&new.spec.command.arguments, &command.arguments, old_values))
         {
             return Ok(Some(job));
         }
@@ -223,4 +259,21 @@ fn newest_graph(
         }
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_value_explains_only_the_words_of_its_column() {
+        let added = OldValues::from([("seed".into(), b"1".to_vec())]);
+        let extends = |new: &str, old: &str| extends(&[new.into()], &[old.into()], &added);
+
+        assert!(extends("fit --seed {seed} {lr}", "fit {lr}"));
+        assert!(extends("fit --seed={seed} {lr}", "fit --seed=1 {lr}"));
+        assert!(!extends("fit --seed {seed}", "fit --seed 2"));
+        assert!(!extends("fit -n 50 {seed}", "fit -n 10 1"));
+        assert!(!extends("fit --fast --seed {seed}", "fit"));
+    }
 }

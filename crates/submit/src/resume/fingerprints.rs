@@ -117,6 +117,16 @@ impl Fingerprints {
         both.is_some_and(|(before, now)| before != now)
     }
 
+    /// True if a path of which nothing was stored differs from its fingerprint.
+    pub(crate) fn has_changed_in_place(&self, path: &[u8]) -> bool {
+        let before = self.get(path).filter(|hash| *hash != NOT_COMPARED);
+        before.is_some_and(|before| {
+            let mut hasher = Hasher::default();
+            add_local(&mut hasher, as_path(path), None);
+            hasher.finish() != before
+        })
+    }
+
     pub(crate) fn is_too_large(&self, path: &[u8]) -> bool {
         self.0.get(path) == Some(&NOT_COMPARED)
     }
@@ -209,14 +219,14 @@ fn fingerprint(path: &[u8], files: &SentFiles, objects: &ObjectList) -> Hash {
                 hasher.update(text.as_bytes());
             }
         }
-        None => add_local(&mut hasher, as_path(path), files),
+        None => add_local(&mut hasher, as_path(path), Some(files)),
     }
     hasher.finish()
 }
 
 /// Adds a file, or a directory with everything below it. An uploaded file counts with its content,
 /// and any other file with its size and time.
-fn add_local(hasher: &mut Hasher, path: &Path, files: &SentFiles) {
+fn add_local(hasher: &mut Hasher, path: &Path, files: Option<&SentFiles>) {
     hasher.update(path.as_os_str().as_bytes());
     hasher.update(&[0]);
 
@@ -224,7 +234,7 @@ fn add_local(hasher: &mut Hasher, path: &Path, files: &SentFiles) {
         return;
     };
     if !metadata.is_dir() {
-        match files.stored_hash(path) {
+        match files.and_then(|files| files.stored_hash(path)) {
             Some(hash) => hasher.update(&hash.0),
             None => {
                 let stamp = (metadata.len(), metadata.mtime(), metadata.mtime_nsec());

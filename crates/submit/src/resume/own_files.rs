@@ -2,7 +2,9 @@
 //! the files to which the output of `zg` was redirected. They are no reason to run a row again.
 
 use std::collections::{BTreeSet, HashSet};
+use std::fs;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use client::Connection;
@@ -125,10 +127,34 @@ impl<'a> OwnFiles<'a> {
     }
 }
 
-/// The files that are the standard output and error of this process.
+/// The files that are the standard output and error of this process, and those that the next command
+/// of its pipeline writes, as `tee` does.
 fn redirected() -> BTreeSet<PathBuf> {
-    let descriptors = ["/proc/self/fd/1", "/proc/self/fd/2"].map(Path::new);
-    let files = descriptors.into_iter().filter(|path| path.is_file());
+    let mut descriptors = Vec::from(["/proc/self/fd/1", "/proc/self/fd/2"].map(PathBuf::from));
+    let output = descriptors[0].read_link().ok();
+    if output
+        .as_ref()
+        .is_some_and(|target| target.as_os_str().as_bytes().starts_with(b"pipe:"))
+    {
+        let shell = std::os::unix::process::parent_id();
+        let siblings = fs::read_to_string(format!("/proc/{shell}/task/{shell}/children"));
+        for sibling in siblings.unwrap_or_default().split_whitespace() {
+            let directory = PathBuf::from(format!("/proc/{sibling}/fd"));
+            if directory.join("0").read_link().ok() == output {
+                let entries = directory.read_dir().into_iter().flatten().flatten();
+                descriptors.extend(entries.map(|entry| entry.path()));
+            }
+        }
+    }
+
+    // The mode of a descriptor's symlink shows how it was opened.
+    let is_written = |path: &&PathBuf| {
+        path.is_file()
+            && path
+                .symlink_metadata()
+                .is_ok_and(|link| link.mode() & 0o200 != 0)
+    };
+    let files = descriptors.iter().filter(is_written);
     files.filter_map(|path| path.read_link().ok()).collect()
 }
 

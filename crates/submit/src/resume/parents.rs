@@ -19,7 +19,7 @@ use wire::job::{ResultChunks, ResultInput};
 use wire::path::as_path;
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::OutputEntry;
-use wire::{ArraySpec, ChunkState, DependencyKind, EntryKind, FileId, Hash, JobId};
+use wire::{ArraySpec, ChunkSet, ChunkState, DependencyKind, EntryKind, FileId, Hash, JobId};
 
 use super::rows::Row;
 use crate::url::Import;
@@ -32,6 +32,8 @@ pub(super) struct Parents {
     jobs: BTreeMap<JobId, Option<Parent>>,
     /// The comparisons so far, because all rows may have the same input.
     compared: BTreeMap<[RowInput; 2], bool>,
+    /// The numbers of the outdated chunks of earlier jobs.
+    outdated: BTreeSet<(JobId, u64)>,
 }
 
 struct Parent {
@@ -71,6 +73,7 @@ impl Parents {
             imports: imports.iter().map(|import| import.draft.job).collect(),
             jobs: BTreeMap::new(),
             compared: BTreeMap::new(),
+            outdated: BTreeSet::new(),
         }
     }
 
@@ -105,7 +108,19 @@ impl Parents {
     }
 
     /// Adds a job of a study in the state in which its own rows were planned.
-    pub(super) fn add_earlier(&mut self, draft: &JobDraft, job: &StudyJob) -> Result<(), Failure> {
+    pub(super) fn add_earlier(
+        &mut self,
+        draft: &JobDraft,
+        job: &StudyJob,
+        outdated: Option<&ChunkSet>,
+    ) -> Result<(), Failure> {
+        let numbers = outdated
+            .into_iter()
+            .flat_map(ChunkSet::iter)
+            .map(|index| job.record.array.number(index));
+        self.outdated
+            .extend(numbers.map(|number| (job.record.job, number)));
+
         let names = ResultDirectoryNames::new(&draft.spec, job.table.loaded.clone())?;
         let parent = Parent::new(&job.record, names, job.chunks.clone());
         self.jobs.insert(job.record.job, Some(parent));
@@ -119,9 +134,49 @@ impl Parents {
         before: &Row<'_>,
         now: &Row<'_>,
     ) -> Result<Option<String>, Failure> {
-        let mut earlier = RowInput::all_of(before);
-        let mut new = RowInput::all_of(now);
+        let inputs = [before, now].map(|row| RowInput::all_of(row, |_| true));
+        let change = self.changed_input(connection, inputs)?;
+        Ok(change.or_else(|| {
+            self.waits_for_new_run(now)
+                .then(|| "it waits for a chunk that runs".into())
+        }))
+    }
 
+    /// True if other jobs have outdated a row that is left out. `now` has its cells and the new spec.
+    pub(super) fn outdates(
+        &mut self,
+        connection: &mut Connection,
+        before: &Row<'_>,
+        now: &Row<'_>,
+    ) -> Result<bool, Failure> {
+        let followed = before
+            .spec
+            .inputs
+            .results
+            .iter()
+            .filter(|input| input.is_same_chunk());
+        let awaited = before
+            .spec
+            .start
+            .after
+            .iter()
+            .filter(|after| after.kind == DependencyKind::Each);
+        let mut jobs = followed
+            .map(|input| input.job)
+            .chain(awaited.map(|after| after.job));
+        if jobs.any(|job| self.outdated.contains(&(job, before.number))) {
+            return Ok(true);
+        }
+
+        let shared = [before, now].map(|row| RowInput::all_of(row, |input| !input.is_same_chunk()));
+        Ok(self.changed_input(connection, shared)?.is_some())
+    }
+
+    fn changed_input(
+        &mut self,
+        connection: &mut Connection,
+        [mut earlier, mut new]: [Vec<RowInput>; 2],
+    ) -> Result<Option<String>, Failure> {
         // A URL that all rows share is a change that concerns all rows.
         for import in new.extract_if(.., |input| self.imports.contains(&input.job)) {
             earlier.retain(|input| input.to != import.to);
@@ -140,10 +195,7 @@ impl Parents {
                 return Ok(Some(format!("its input {name} may have changed")));
             }
         }
-
-        Ok(self
-            .waits_for_new_run(now)
-            .then(|| "it waits for a chunk that runs".into()))
+        Ok(None)
     }
 
     /// True if a row comes `after` a chunk of its graph that is not kept. The two may exchange files
@@ -337,12 +389,17 @@ impl Parent {
 
 impl RowInput {
     /// The `job:` inputs of a row, ordered by their paths.
-    fn all_of(row: &Row<'_>) -> Vec<Self> {
+    fn all_of(row: &Row<'_>, is_wanted: fn(&ResultInput) -> bool) -> Vec<Self> {
         let values = ChunkValues {
             replace: None,
             ..row.values()
         };
-        let results = row.spec.inputs.results.iter();
+        let results = row
+            .spec
+            .inputs
+            .results
+            .iter()
+            .filter(|input| is_wanted(input));
 
         let mut inputs = Vec::from_iter(results.map(|input| Self::new(input, &values)));
         inputs.sort_by(|a, b| (&a.to, &a.pattern).cmp(&(&b.to, &b.pattern)));

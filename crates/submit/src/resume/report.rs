@@ -27,6 +27,8 @@ pub struct StagePlan {
     pub(super) finished: u64,
     pub(super) awaited: u64,
     pub(super) cached: u64,
+    /// The number of rows that are left out, and now leave the study because of a change.
+    pub(super) outdated: u64,
     /// The number of chunks that run for each reason, and a text about the first.
     runs: BTreeMap<RunReason, (u64, String)>,
     /// Why no earlier result counts, if that is so.
@@ -68,6 +70,16 @@ impl StagePlan {
 
     /// Prints what a job that is about to be submitted keeps.
     pub(super) fn note(&self, notes: &dyn Notes) {
+        let stage = self
+            .earlier
+            .as_ref()
+            .and_then(|job| job.graph)
+            .map_or_default(|_| self.prefix());
+        if self.outdated > 0 {
+            let count = self.outdated;
+            notes.note(&format!("zg: {stage}dropping {count} of the rows that are left out, because their inputs may have changed"));
+        }
+
         // What the cache has reused is reported when the job has ended.
         let Some(earlier) = self.earlier.as_ref().filter(|_| self.cached < self.total) else {
             return;
@@ -80,7 +92,7 @@ impl StagePlan {
             self.total
         );
         if self.awaited > 0 {
-            line += &format!("; {} more are left to the running job", self.awaited);
+            line += &format!("; the running job computes {} more", self.awaited);
         }
         if self.cached > 0 {
             line += &format!("; --cache checks {} more", self.cached);
@@ -93,13 +105,21 @@ impl StagePlan {
             } else {
                 String::new()
             };
-            notes.note(&format!("zg: {first}{others}"));
+            notes.note(&format!("zg: {stage}{first}{others}"));
         }
         if let Some(path) = &self.unchecked {
             notes.warn(&format!(
                 "warning: the directory {path} is too large to be checked for changes. If it is an \
                  input, name it with --input and a placeholder"
             ));
+        }
+    }
+
+    fn prefix(&self) -> String {
+        if self.name.is_empty() {
+            String::new()
+        } else {
+            format!("{}: ", self.name)
         }
     }
 
@@ -126,25 +146,29 @@ impl StagePlan {
 
     /// The line of `--dry-run`.
     pub fn text(&self) -> String {
-        let mut text = self.name.clone();
-        if !text.is_empty() {
-            text += ": ";
+        let mut text = self.prefix();
+        if !self.changes.is_empty() {
+            let changes = listed(self.changes.iter().cloned());
+            text += &format!("would stop because of changes to {changes}. With --keep-results, ");
         }
-        text += &format!("{} of {} chunks would run", self.run_count(), self.total);
+        if self.cached > 0 {
+            text += "up to ";
+        }
+        text += &format!(
+            "{} of {} chunks would run",
+            self.run_count() + self.cached,
+            self.total
+        );
 
         let reasons = self.reasons();
         if !reasons.is_empty() {
             text += &format!(": {}", reasons.join(", "));
         }
         if self.awaited > 0 {
-            text += &format!("; {} are left to the running job", self.awaited);
+            text += &format!("; the running job computes {} more", self.awaited);
         }
         if self.cached > 0 {
-            text += &format!("; {} more unless --cache can reuse them", self.cached);
-        }
-        if !self.changes.is_empty() {
-            let changes = listed(self.changes.iter().cloned());
-            text += &format!("; all without --keep-results, because of changes to {changes}");
+            text += &format!("; --cache checks {}", self.cached);
         }
         text
     }

@@ -32,6 +32,8 @@ pub(super) struct RowPlan {
     pub cached: BTreeSet<usize>,
     /// For each earlier job, its rows that the new job does not have.
     pub left_out: Vec<ChunkSet>,
+    /// For each earlier job, the rows among those whose inputs have changed.
+    pub outdated: Vec<ChunkSet>,
     /// `Ok` if chunks continue from checkpoints. Otherwise the reason, if there are checkpoints.
     pub checkpoints: Result<(), Option<String>>,
     pub report: StagePlan,
@@ -55,6 +57,8 @@ pub(super) struct RowComparison<'a, 'b> {
     varying: Vec<Vec<u8>>,
     /// The files that have been compared, by the position of the earlier job.
     compared: HashMap<(usize, Vec<u8>), bool>,
+    /// The same for the files of rows that are left out.
+    outdated: HashMap<(usize, Vec<u8>), bool>,
 }
 
 impl<'a, 'b> RowComparison<'a, 'b> {
@@ -80,6 +84,7 @@ impl<'a, 'b> RowComparison<'a, 'b> {
             table: StudyTable::new(stage.new.table.clone(), &stage.study.old_values)?,
             varying: all.filter(|word| names.is_in(word)).collect(),
             compared: HashMap::new(),
+            outdated: HashMap::new(),
         })
     }
 
@@ -96,6 +101,7 @@ impl<'a, 'b> RowComparison<'a, 'b> {
                 .iter()
                 .map(|job| job.of_study.rows.clone())
                 .collect(),
+            outdated: Vec::new(),
             checkpoints: Err(None),
             report: StagePlan::of(new.draft),
         };
@@ -117,17 +123,16 @@ impl<'a, 'b> RowComparison<'a, 'b> {
                 continue;
             }
 
-            let has_reads = is_finished && has_reads(self.stage, (version, chunk));
-            let is_cached = new.draft.spec.cache.is_some() && has_reads;
+            let is_cached =
+                new.draft.spec.cache.is_some() && has_reads(self.stage, (version, chunk));
             if is_cached && trusts_cache {
                 plan.cached.insert(version);
                 plan.report.cached += 1;
                 continue;
             }
 
-            // Later jobs with `--cache` may have passed over a change that concerns this row.
-            let why = if has_reads && !is_cached && version > 0 {
-                Some("only --cache can check its result".into())
+            let why = if earlier.of_study.outdated.contains(chunk) {
+                Some("its inputs changed while it was left out".into())
             } else {
                 self.change((version, chunk), &now)?
             };
@@ -144,6 +149,18 @@ impl<'a, 'b> RowComparison<'a, 'b> {
             if plan.report.unchecked.is_none() {
                 plan.report.unchecked = self.unchecked_directory(&now);
             }
+        }
+
+        for (version, left_out) in plan.left_out.iter().enumerate() {
+            let mut outdated = ChunkSet::new();
+            for chunk in left_out.iter() {
+                let was_outdated = study.jobs[version].of_study.outdated.contains(chunk);
+                if was_outdated || self.is_outdated((version, chunk))? {
+                    outdated.insert(ChunkRange::one(chunk));
+                    plan.report.outdated += u64::from(!was_outdated);
+                }
+            }
+            plan.outdated.push(outdated);
         }
 
         plan.checkpoints = self.checkpoints(&table, &sources)?;
@@ -195,6 +212,34 @@ impl<'a, 'b> RowComparison<'a, 'b> {
             continues = Ok(());
         }
         Ok(continues)
+    }
+
+    /// True if the inputs of a row that the new job leaves out have changed.
+    fn is_outdated(&mut self, (version, chunk): Source) -> Result<bool, Failure> {
+        let earlier = &self.stage.study.jobs[version];
+        let before = Row::new(&earlier.draft.spec, &earlier.of_study.table, chunk)?;
+        let now = Row {
+            spec: &self.stage.new.draft.spec,
+            cells: before.cells.clone(),
+            ..before
+        };
+
+        for (path, _) in self.paths_of(&now) {
+            let key = (version, path);
+            if !self.outdated.contains_key(&key) {
+                let has_changed = self.changes.has_changed_for_old_row(
+                    self.connection,
+                    self.stage,
+                    version,
+                    &key.1,
+                )?;
+                self.outdated.insert(key.clone(), has_changed);
+            }
+            if self.outdated[&key] {
+                return Ok(true);
+            }
+        }
+        self.parents.outdates(self.connection, &before, &now)
     }
 
     /// Returns the reason why a row has to run again, or `None` if it is unchanged.
@@ -288,7 +333,10 @@ fn sources_by_key(stage: Stage<'_>) -> Result<HashMap<String, Source>, Failure> 
 pub(super) fn has_reads(stage: Stage<'_>, (version, chunk): Source) -> bool {
     let earlier = &stage.study.jobs[version];
     let spec = &earlier.draft.spec;
-    let result = earlier.of_study.chunks[chunk as usize].result;
+    let record = &earlier.of_study.chunks[chunk as usize];
+    let result = record
+        .result
+        .filter(|_| record.state == ChunkState::Finished);
     spec.cache.is_some()
         && spec.project.workspace.is_some()
         && job::can_reuse(spec)

@@ -156,7 +156,7 @@ impl Snapshot {
         walk.found.is_incomplete |= self.is_partial
             || !is_real
             || !path.starts_with(present.here.project_dir())
-            || self.workspace.layers().len() == 0;
+            || before.node().is_none();
         walk.found
     }
 
@@ -171,8 +171,7 @@ impl Walk<'_> {
     /// `counts_new` is true if a program may have found a new file at this path.
     fn visit(&mut self, path: &Path, before: &Found, now: &Found, counts_new: bool) {
         let here = self.present.here;
-        let is_skipped = SKIPPED.iter().any(|name| path.ends_with(name))
-            || path.ends_with(".cache") && path.parent() == here.home.as_deref();
+        let is_skipped = SKIPPED.iter().any(|name| path.ends_with(name));
         let is_own = path.starts_with(here.project_dir());
         let old = entry_of(&self.snapshot.workspace, before);
         let was_received = matches!(
@@ -212,7 +211,9 @@ impl Walk<'_> {
             _ => return,
         };
 
-        if !self.is_cached(path, before) {
+        if self.is_cached(path, before) {
+            self.found.is_incomplete = true;
+        } else {
             self.found.changes.push(FileChange {
                 path: path.to_owned(),
                 version: Some(version),
@@ -304,25 +305,35 @@ impl Walk<'_> {
         unknown.any(is_recent)
     }
 
-    /// True for a file in a tree with a `CACHEDIR.TAG`, unless it is known to be more than a cache:
-    /// a program, a part of an environment, or a file that a chunk has read or the command names.
+    /// True for a file in a cache, unless the command names it or it is part of an environment. A tree
+    /// with a `CACHEDIR.TAG` may be a build, so its programs and the files that chunks read count too.
     fn is_cached(&self, path: &Path, before: &Found) -> bool {
+        let Present { here, named, .. } = self.present;
+        let workspace = &self.snapshot.workspace;
         let is_used = matches!(before, Found::Node(node) if self.snapshot.was_requested(node))
-            || self.present.named.contains(path)
             || matches!(
-                entry_of(&self.snapshot.workspace, before),
+                entry_of(workspace, before),
                 Entry::Leaf(Version::File {
                     hash: Some(_),
                     is_executable: true,
                     ..
                 })
             );
-        let is_cache = |directory: &Path| {
+
+        for directory in path.ancestors() {
+            if named.contains(directory) || is_environment(directory) {
+                return false;
+            }
+
             let tag = directory.join(CACHE_TAG);
-            (tag.exists() || self.snapshot.workspace.find(&tag).node().is_some())
-                && !is_environment(directory)
-        };
-        !is_used && path.ancestors().skip(1).any(is_cache)
+            let is_of_home =
+                directory.ends_with(".cache") && directory.parent() == here.home.as_deref();
+            let is_tagged = tag.exists() || workspace.find(&tag).node().is_some();
+            if is_of_home || is_tagged && !is_used {
+                return true;
+            }
+        }
+        false
     }
 }
 

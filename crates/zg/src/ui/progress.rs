@@ -117,11 +117,17 @@ fn status_text(counts: &ChunkCounts, rate: f64, width: usize) -> String {
     text
 }
 
-/// Names a chunk for display: its number, and its row if it has one.
+/// Names a chunk for display: its number, and its row if it has one. The first column stands for
+/// a whole sheet.
 pub fn chunk_name(table: &LoadedTable, number: u64) -> String {
-    table.name(number).map_or(number.to_string(), |name| {
-        format!("{number} ({})", printable(&name))
-    })
+    let mut row = table.row(number).unwrap_or_default();
+    let factors = &table.table.factors;
+    row.0
+        .retain(|(column, _)| factors.iter().any(|factor| factor.columns[0] == *column));
+    if row.0.is_empty() {
+        return number.to_string();
+    }
+    format!("{number} ({})", printable(&row.name()))
 }
 
 /// The explanation of the cause `worker_ended`.

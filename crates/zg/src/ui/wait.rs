@@ -134,6 +134,7 @@ pub fn wait_all(
 
     let mut ended = record.clone();
     for part in connection.jobs_in(record)? {
+        submit::resume::record_output(part.job);
         ended = wait_job(connection, output, &part, deadline)?;
     }
     if record.num_jobs.is_some() {

@@ -233,12 +233,8 @@ impl AcceptedJob {
     }
 
     pub fn study_record(&self) -> StudyRecord {
-        let mut study = self.settings.study.as_deref().cloned().unwrap_or_default();
-        if !self.is_live() {
-            study.awaited.clear();
-        }
         StudyRecord {
-            study,
+            study: self.settings.study.as_deref().cloned().unwrap_or_default(),
             origins: self.origins.clone(),
         }
     }

@@ -1,7 +1,7 @@
 //! The `submit_job` message of a job. The masters keep it unchanged until the job has ended, and
 //! later shrink it to a summary.
 
-use wire::job::{Input, JobAdditions, JobBody, JobCache, JobSpec, JobStudy};
+use wire::job::{Input, JobAdditions, JobBody, JobCache, JobSpec};
 use wire::{DecodeError, FileId, FixedPart, JobId, Record, SubmitJob, ToMaster};
 
 use super::super::super::entry::Submit;
@@ -103,10 +103,7 @@ impl AcceptedJob {
                 is_chosen: cache.is_refresh(),
                 ..JobCache::default()
             }),
-            study: spec.study.map(|study| JobStudy {
-                awaited: Default::default(),
-                ..study
-            }),
+            study: spec.study,
             ..JobSpec::of_command([self.settings.command.clone()])
         };
         summary.inputs.files = spec

@@ -73,7 +73,7 @@ pub struct ResumeOptions {
     #[arg(long, requires = "resume", value_name = "NAME=VALUE", value_parser = old_value)]
     #[arg(help_heading = "Command and environment")]
     old_value: Vec<(String, String)>,
-    /// The script that submits the job, whose edits are no change
+    /// The notebook that submits the job, whose edits are no change
     #[arg(long, requires = "resume", hide = true)]
     submitted_by: Vec<PathBuf>,
 }
