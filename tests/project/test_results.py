@@ -95,7 +95,7 @@ def test_fields_keep_their_values_and_hide_no_other_column(ann):
     assert (row["state"], row["out.state"]) == ("finished", "good")
     assert (row["lr"], row["out.lr"]) == ("1e-3", "2")
     assert (row["id"], row["text"], len(row["long"])) == (str(line["id"]), line["text"], 100_000)
-    assert json.loads(row["deep"]) == line["deep"]
+    assert json.loads(row["deep.a"]) == line["deep"]["a"]
 
 
 @pytest.mark.ci

@@ -8,6 +8,7 @@ import pytest
 
 from lab import until
 
+
 def table(ann, words):
     return list(csv.DictReader(io.StringIO(ann.ok(f"zg table {words}"))))
 
@@ -49,7 +50,9 @@ def test_rows_that_are_left_out_stay_in_the_study(ann):
 @pytest.mark.ci
 def test_a_kept_row_has_its_code_after_its_job_is_removed(ann):
     ann.write({"f.sh": "echo old $1"})
-    ann.ok("zg run --name s --param x=1 -- sh f.sh {x} 2>&1 | tee first.log; zg table s > table.csv")
+    ann.ok(
+        "zg run --name s --param x=1 -- sh f.sh {x} 2>&1 | tee first.log; zg table s > table.csv"
+    )
     first = number(ann)
 
     ann.write({"f.sh": "echo new $1"})
@@ -172,7 +175,9 @@ def test_the_recorded_reads_decide_for_cached_rows(ann):
 @pytest.mark.slow
 def test_a_rebuilt_program_is_a_change_but_a_cache_is_not(ann):
     tag = "Signature: 8a477f597d28d172789f06886806bc55"
-    ann.write({"target/CACHEDIR.TAG": tag, "target/tool": "#!/bin/sh\necho 1\n", "f": "target/tool"})
+    ann.write(
+        {"target/CACHEDIR.TAG": tag, "target/tool": "#!/bin/sh\necho 1\n", "f": "target/tool"}
+    )
     line = "zg run --resume --param x=1 -- sh f"
     ann.ok(f"chmod +x target/tool; {line}", "1\n")
 

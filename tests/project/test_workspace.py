@@ -121,7 +121,8 @@ def test_a_file_that_has_changed_since_its_listing_fails_the_chunk(ann):
     ann.write({"../a": "old", "big/b": "old"})
     ann.ok("truncate -s 300M big/ballast; zg allow ~/a")
     for path in ["~/a", "big/b"]:
-        ann.notes(f"zg submit --hold -- {read(path)}", "big", "must stay on")
+        notes = ann.succeeds(f"zg submit --hold -- {read(path)}").error
+        assert ("must stay on if chunks read big" in notes) == (path == "~/a"), notes
         ann.ok(f"echo new > {path}; zg job release last")
         ann.fails("zg wait last")
         assert f"{path[1:]} has changed" in ann.ok("zg logs last --stderr 2>&1 || true")

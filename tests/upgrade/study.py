@@ -84,7 +84,7 @@ def finish_running_chunks(ann, workers):
     ann.ok("zg logs training.1", "finished in attempt 1\n")
 
 
-def resume(ann):
+def resume(ann, has_all_reads=False):
     """Uses everything that `begin` has left."""
     ann.ok("zg wait training")
     ann.ok("zg logs training.2", "continued after epoch 7\n")
@@ -95,9 +95,9 @@ def resume(ann):
     ann.ok("zg job resubmit files && zg wait last && zg get last ~/again")
     ann.ok("diff -r --exclude=.zg ~/downloaded ~/again")
 
-    ann.ok(CACHED_SCRIPT, ann.ok("zg logs script"))
-    # The first run may miss the cache: 0.3.0 has run the script in sh, and not in bash.
-    ann.ok(CACHED_SHELL, ann.ok(CACHED_SHELL))
+    for name, line in [("script", CACHED_SCRIPT), ("shell", CACHED_SHELL)]:
+        # 0.3.0 has not recorded reads of /usr/local, so its results are computed once more.
+        ann.ok(line, ann.ok(f"zg logs {name}" if has_all_reads else line))
 
     # The held job sees the files of its submission.
     ann.write({"data/north": "changed\n"})
@@ -108,12 +108,13 @@ def resume(ann):
     ann.ok("zg logs after.1,3", "1\n3\n")
     ann.ok("zg run --secret WORD -- printenv WORD", "sesame\n")
 
-    finished = ann.ok("zg logs --stdout sweep.1-2")
-    ann.write({"data/south": "warm\n", "data/east": "dry\n"})
-    resumed = ann.ok(SWEEP.replace("zg run", "zg run --resume"))
-    assert resumed.startswith(finished) and resumed.splitlines()[4::2] == ["warm", "dry"]
-
     north = ann.ok("zg job cat report/report")
     ann.write({"sites.csv": "site\nnorth\nsouth\n"})
     report = ann.ok(f"{PIPELINE} --resume")
     assert report.startswith(f"{north}south "), report
+    ann.write({"sites.csv": FILES["sites.csv"]})
+
+    finished = ann.ok("zg logs --stdout sweep.1-2")
+    ann.write({"data/south": "warm\n", "data/east": "dry\n"})
+    resumed = ann.ok(SWEEP.replace("zg run", "zg run --resume"))
+    assert resumed.startswith(finished) and resumed.splitlines()[4::2] == ["warm", "dry"]

@@ -107,7 +107,7 @@ def check(programs, directory, has_storage=False):
         answers.compare(ann, json.loads((directory / "answers.json").read_text()))
 
         cluster.add_worker()
-        study.resume(ann)
+        study.resume(ann, has_all_reads=directory.parent.name != "0.3.0")
         market.resume(cluster.operator, ann)
 
 

@@ -31,7 +31,7 @@ use client::{Connection, GraphDraft, JobRequest, LoadedTable, Staged, Submitted}
 use content::Source;
 use job::ObjectList;
 use wire::path::RelativePath;
-use wire::{ErrorCode, FileAddress, limit};
+use wire::{ErrorCode, FileAddress, Hash, limit};
 
 use crate::environment::consent;
 use crate::local::program::Program;
@@ -40,6 +40,7 @@ use crate::mode::{Caller, Mode, Submission, has_project_dir};
 use crate::resume::{self, LocalFiles, NewJobs, Resume, StagePlan};
 use crate::select::{ObservedJob, Selection, select};
 use crate::surroundings::Here;
+use crate::tree::{FileStamp, HashIndex};
 use crate::url::Import;
 use crate::workspace::sharing::Sharing;
 use build::Additions;
@@ -111,6 +112,8 @@ struct DraftBuilder<'a> {
     local_files: Vec<LocalFiles>,
     /// The files that the tables and the jobs were read from.
     sources: Vec<PathBuf>,
+    /// See `Selection::reminder`.
+    reminders: Vec<String>,
     /// What the workers have in common with this computer, once a job has needed it.
     sharing: Option<Sharing>,
     /// The jobs that import URLs.
@@ -193,6 +196,7 @@ impl<'a> DraftBuilder<'a> {
             stdin: None,
             local_files: Vec::new(),
             sources: Vec::new(),
+            reminders: Vec::new(),
             sharing: None,
             imports: Vec::new(),
             objects: ObjectList::default(),
@@ -267,6 +271,7 @@ impl<'a> DraftBuilder<'a> {
 
         let project = &selection.project;
         let mut notes = selection.notes.clone();
+        self.reminders.extend(selection.reminder.take());
         if let Some(warning) = mode.live_warning(request, project) {
             self.notes.warn(&format!("zg: {warning}"));
         } else {
@@ -302,6 +307,19 @@ impl<'a> DraftBuilder<'a> {
         if !self.prepared.notes.contains(&line) {
             self.prepared.notes.push(line);
         }
+    }
+
+    fn add_new_reminders(&mut self) -> Result<(), Failure> {
+        for reminder in std::mem::take(&mut self.reminders) {
+            let mut shown = HashIndex::of_notes(Here::find()?.project_dir());
+            let stamp = FileStamp::of_bytes(reminder.as_bytes());
+            if shown.peek(stamp).is_none() {
+                self.add_note(&reminder);
+                shown.insert(stamp, Hash::NIL);
+                shown.save();
+            }
+        }
+        Ok(())
     }
 
     /// Decides what the jobs take over from earlier ones, stores their files, submits their imports,
@@ -341,6 +359,7 @@ impl<'a> DraftBuilder<'a> {
             return Ok(self.prepared);
         }
 
+        self.add_new_reminders()?;
         self.upload()
             .map_err(|failure| self.with_largest_jobs(failure))?;
         for Import { draft, summary, .. } in &self.imports {

@@ -66,6 +66,8 @@ pub(crate) struct Selection {
     /// The record from which this computer will serve the file requests of the workspace.
     pub record: Option<WorkspaceRecord>,
     pub notes: Vec<String>,
+    /// A note that is shown only once for a project.
+    pub reminder: Option<String>,
     /// In copy mode, the private files that the copy does not have.
     pub left_out: Vec<String>,
     /// See `ChunkFiles::urls`.

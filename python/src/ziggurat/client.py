@@ -196,7 +196,9 @@ class Client:
         """
         resuming = _resume_arguments(flags)
         if resuming:
-            return self._resume(flags if command is None else {**flags, "command": command}, resuming)
+            return self._resume(
+                flags if command is None else {**flags, "command": command}, resuming
+            )
 
         # A repeated request must not submit a second job.
         key = flags.pop("idempotency_key", None) or str(uuid.uuid4())
@@ -374,7 +376,9 @@ class Job:
             yield from page
             query["after"] = page[-1]["chunk"]
 
-    def table(self, sort: Optional[str] = None, descending: bool = False, study: bool = False) -> list[dict[str, Any]]:
+    def table(
+        self, sort: Optional[str] = None, descending: bool = False, study: bool = False
+    ) -> list[dict[str, Any]]:
         """Returns the rows of `zg table`, such as for `pandas.DataFrame(job.table())`.
 
         A row has the parameters of a chunk, the fields of the last JSON object that it has printed,

@@ -24,7 +24,7 @@ fn every_option_of_a_job_is_a_field_of_its_request() {
     // These options have no field of the same name: `agreement` needs a signed command, `put` is a
     // second job, and the others only concern the client's own machine.
     let others = "agreement each_line each_file each_row software no_input copy env_all resume dry_run store_only file wait follow get \
-                  put merge force label keep_order ignore_failures cluster json quiet color help";
+                  keep_results old_value put merge force label keep_order ignore_failures cluster json quiet color help";
     let document = Http::of(&dev).get("/openapi.json").json();
     let help = dev.zg(&["submit", "--help"]).text();
     let options = help

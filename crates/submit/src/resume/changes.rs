@@ -244,9 +244,18 @@ impl<'a> Changes<'a> {
         Ok(match self.snapshots.entry((stage.position, version)) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(entry) => {
-                let jobs = stage.study.jobs[version..].iter();
-                let jobs = Vec::from_iter(jobs.map(|job| (job.of_study.record.job, &job.draft)));
-                entry.insert(Snapshot::load(connection, &jobs, self.local)?)
+                let jobs = &stage.study.jobs[version..];
+                let numbers =
+                    BTreeSet::from_iter(jobs.iter().map(|job| job.of_study.record.number));
+                let is_partial = jobs[0]
+                    .of_study
+                    .kept
+                    .origins
+                    .keys()
+                    .any(|origin| !numbers.contains(origin));
+                let jobs =
+                    Vec::from_iter(jobs.iter().map(|job| (job.of_study.record.job, &job.draft)));
+                entry.insert(Snapshot::load(connection, &jobs, self.local, is_partial)?)
             }
         })
     }

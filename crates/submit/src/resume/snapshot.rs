@@ -95,13 +95,18 @@ struct Walk<'a> {
 }
 
 impl Snapshot {
-    /// Reads the layers of these jobs, which are given newest first.
+    /// Reads the layers of these jobs, which are given newest first. `is_partial` is true if a job
+    /// that has computed some of their results is missing.
     pub(super) fn load(
         connection: &mut Connection,
         jobs: &[(JobId, &JobDraft)],
         local: &LocalTrees<'_>,
+        is_partial: bool,
     ) -> Result<Self, Failure> {
-        let mut snapshot = Self::default();
+        let mut snapshot = Self {
+            is_partial,
+            ..Self::default()
+        };
         let mut loaded = BTreeSet::new();
         for (position, (job, draft)) in jobs.iter().enumerate() {
             let Some(workspace) = &draft.spec.project.workspace else {
@@ -155,9 +160,15 @@ impl Snapshot {
         let is_real = path.canonicalize().ok().is_none_or(|real| real == path);
         walk.found.is_incomplete |= self.is_partial
             || !is_real
-            || !path.starts_with(present.here.project_dir())
+            || !present.here.is_in_project(path)
             || before.node().is_none();
         walk.found
+    }
+
+    /// True for a file of which chunks have seen only the attributes.
+    fn is_unread(&self, found: &Found) -> bool {
+        matches!(found, Found::Node(node) if self.workspace.content(node) == NodeContent::Pending)
+            && !self.is_partial
     }
 
     fn was_requested(&self, node: &WorkspaceNode) -> bool {
@@ -172,7 +183,7 @@ impl Walk<'_> {
     fn visit(&mut self, path: &Path, before: &Found, now: &Found, counts_new: bool) {
         let here = self.present.here;
         let is_skipped = SKIPPED.iter().any(|name| path.ends_with(name));
-        let is_own = path.starts_with(here.project_dir());
+        let is_own = here.is_in_project(path);
         let old = entry_of(&self.snapshot.workspace, before);
         let was_received = matches!(
             old,
@@ -199,7 +210,11 @@ impl Walk<'_> {
             self.visit_children(path, before, now, counts_new);
         }
         let version = match (old, new) {
-            (Entry::Leaf(old), Entry::Leaf(new)) if is_same(path, &old, &new) => return,
+            (Entry::Leaf(old), Entry::Leaf(new))
+                if is_same(path, &old, &new, self.snapshot.is_unread(before)) =>
+            {
+                return;
+            }
             (Entry::Absent | Entry::Unknown, Entry::Leaf(new)) => {
                 let is_stored = matches!(new, Version::File { hash: Some(_), .. });
                 if !(is_own || counts_new || is_stored) || !self.is_new(path, now) {
@@ -238,7 +253,7 @@ impl Walk<'_> {
         }
 
         // A program that has read one file of a directory may have listed it.
-        let is_own = path.starts_with(here.project_dir());
+        let is_own = here.is_in_project(path);
         let counts_new = !is_own
             && !here.is_above_user(path)
             && (was_searched
@@ -384,8 +399,9 @@ fn entry_on_disk(path: &Path) -> Entry {
     }
 }
 
-/// A file that was stored is compared by its content, and any other by its size and time.
-fn is_same(path: &Path, old: &Version, new: &Version) -> bool {
+/// A file that was stored is compared by its content. Without its hash, the time tells whether it has
+/// changed, which does not matter if it `is_unread`.
+fn is_same(path: &Path, old: &Version, new: &Version, is_unread: bool) -> bool {
     let (
         Version::File {
             length,
@@ -409,7 +425,7 @@ fn is_same(path: &Path, old: &Version, new: &Version) -> bool {
         && match (hash, new_hash) {
             (Some(hash), Some(new_hash)) => hash == new_hash,
             (Some(hash), None) => modified == new_modified || hash_of(path) == Some(*hash),
-            (None, _) => modified == new_modified,
+            (None, _) => is_unread || modified == new_modified,
         }
 }
 

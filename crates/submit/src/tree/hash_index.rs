@@ -97,6 +97,11 @@ impl HashIndex {
         Self::open("outputs", project)
     }
 
+    /// Opens the index of the notes that were shown for a project.
+    pub(crate) fn of_notes(project: &Path) -> Self {
+        Self::open("notes", project)
+    }
+
     fn open(subject: &str, directory: &Path) -> Self {
         let name = format!(
             "{subject}-{}",

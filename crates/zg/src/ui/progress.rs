@@ -245,7 +245,7 @@ impl JobSummary {
 }
 
 /// True if `--resume` accepts this job, and would keep some of its chunks.
-pub fn is_worth_resuming(job: &JobRecord) -> bool {
+fn is_worth_resuming(job: &JobRecord) -> bool {
     job.redundant_runs.is_empty() && job.counts.finished > 0
 }
 

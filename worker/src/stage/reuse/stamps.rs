@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use content::reads::{Access, Read};
-use content::workspace::Found;
 use job::{is_in_tmp, is_of_system};
 use parking_lot::Mutex;
 use wire::path::as_path;
@@ -68,7 +67,8 @@ impl Stamps {
     /// Finds and stamps the paths that a run names.
     pub(super) fn of_run(&self, cached: CachedRun<'_>, visible: &VisibleFiles) -> NamedPaths {
         let run = cached.chunk;
-        if run.plan.is_project_only || run.job.spec.is_transfer() {
+        if run.plan.is_project_only || run.job.spec.is_transfer() || !job::can_reuse(&run.job.spec)
+        {
             return NamedPaths::default();
         }
 
@@ -239,10 +239,7 @@ impl Machine<'_> {
 
     /// Follows a path through the workspace. Returns `None` if it leads to the job's own files.
     fn resolve(&self, typed: &Path) -> Option<PathBuf> {
-        let project = &self.run.job.spec.project;
         let path = match self.workspace {
-            // A copy is at another path, so every absolute path belongs to the worker.
-            Some(_) if project.is_copy && typed.is_absolute() => return Some(typed.to_owned()),
             Some(staged) => staged.resolve(&staged.spec.directory()?.join(typed)),
             None => Some(typed).filter(|it| it.is_absolute())?.to_owned(),
         };
@@ -258,9 +255,6 @@ impl Machine<'_> {
 
         match self.workspace {
             Some(_) if self.is_in_place(path) => false,
-            Some(staged) if project.is_copy => {
-                matches!(staged.workspace.find(path), Found::Node(_))
-            }
             Some(staged) => staged.spec.root_of(path).is_some(),
             None => project.in_project_dir(path).is_some(),
         }

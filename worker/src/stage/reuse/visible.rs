@@ -58,9 +58,8 @@ impl VisibleFiles {
             }
         }
 
-        // A sandbox covers these paths only if it mounts the workspace.
         for path in &workspace.hidden {
-            if !job.spec.project.is_copy && in_place_directory_of(workspace, path).is_some() {
+            if in_place_directory_of(workspace, path).is_some() {
                 visible.hidden.extend(path.canonicalize());
             }
         }

@@ -393,7 +393,7 @@ impl WorkspaceSelector<'_> {
         }
 
         let names = listed(names);
-        self.selection.notes.push(format!(
+        self.selection.reminder = Some(format!(
             "this computer must stay on if chunks read {names}; to upload that now, add --input"
         ));
     }

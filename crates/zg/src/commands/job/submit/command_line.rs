@@ -56,7 +56,7 @@ pub struct JobCommandLine {
 
 #[derive(Args, Default)]
 pub struct ResumeOptions {
-    /// Keep the results of an earlier job or graph, and run only new, unfinished and changed rows
+    /// Run only the new, unfinished and changed rows of an earlier job
     ///
     /// A row runs again if its values, its job: inputs, or a file that its cells or placeholders name
     /// have changed. Any other change, such as an edit of the script, is listed, and you decide
