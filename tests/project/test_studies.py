@@ -204,3 +204,24 @@ def test_the_json_of_a_dry_run_has_the_changes(ann):
     printed = ann.ok("zg --json run --resume --dry-run --param x=1,2 -- sh f.sh")
     (plan,) = json.loads(printed)["jobs"]
     assert (plan["run"], plan["kept"], plan["changes"]) == (1, 1, ["f.sh"])
+
+
+@pytest.mark.slow
+@pytest.mark.own_cluster
+@pytest.mark.parametrize("path", ["../data/large", "large", "rows/1"])
+def test_large_files_are_compared_after_storage_has_deleted_them(ann, path):
+    ann.write({"f.sh": "cat ../data/large large $1 | cksum", "../data/small": ""})
+    ann.ok("mkdir rows; seq 400000 | tee ../data/large large > rows/1; zg allow ../data")
+    line = "zg run --resume --param x=1 -- sh f.sh rows/{x}"
+    before = ann.ok(line)
+    ann.notes(line, "1 of 1")
+
+    ann.ok(f"sed -i 1s/1/2/ {path}")
+    for _ in ["layers", "their parts"]:
+        ann.run("for id in $(zg file list --all -q); do zg file remove $id; done")
+    assert "no longer stored" in ann.succeeds("zg get last --inputs ../old").error
+
+    if path == "rows/1":
+        assert ann.notes(line, "rows/1 has changed") != before
+    else:
+        ann.fails(line, f"{path.removeprefix('..')}. ")

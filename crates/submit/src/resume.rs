@@ -1,7 +1,7 @@
 //! `--resume`: decides which rows of a submission take over results from the study that it
 //! continues.
 //!
-//! A change that belongs to a row makes that row run again (`rows.rs`). Any other change concerns
+//! A change that belongs to a row makes that row run again (`row_plan.rs`). Any other change concerns
 //! all rows (`changes.rs`), and the user decides about it. The jobs of a graph are planned in
 //! dependency order, so that each knows which chunks of its parents are kept.
 //!
@@ -13,7 +13,8 @@ mod fingerprints;
 mod own_files;
 mod parents;
 mod report;
-mod rows;
+mod row;
+mod row_plan;
 mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +38,7 @@ pub(crate) use fingerprints::{Fingerprints, can_belong_to_row, files_in_cells};
 pub use own_files::record_output;
 use parents::Parents;
 pub use report::StagePlan;
-use rows::{RowComparison, RowPlan};
+use row_plan::{RowComparison, RowPlan};
 
 /// The values of `--resume` and of the options that belong to it.
 #[derive(Clone, Debug, Default)]
@@ -304,7 +305,7 @@ impl Planner<'_> {
             && !keeps_rows
             && left_out
                 .iter()
-                .all(|source| rows::has_reads(stage, *source));
+                .all(|source| row_plan::has_reads(stage, *source));
         let mixes_versions = !changes.is_empty() && !is_left_to_cache;
         if is_left_to_cache && !changes.is_empty() {
             // Only a worker can check the reads of a row, which it does if the row returns.

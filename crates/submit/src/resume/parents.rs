@@ -21,7 +21,7 @@ use wire::record::{ChunkRecord, JobRecord};
 use wire::result::OutputEntry;
 use wire::{ArraySpec, ChunkSet, ChunkState, DependencyKind, EntryKind, FileId, Hash, JobId};
 
-use super::rows::Row;
+use super::row::Row;
 use crate::url::Import;
 
 /// The jobs whose results the earlier and the new jobs use.

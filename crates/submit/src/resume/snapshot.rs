@@ -185,12 +185,8 @@ impl Walk<'_> {
         let is_skipped = SKIPPED.iter().any(|name| path.ends_with(name));
         let is_own = here.is_in_project(path);
         let old = entry_of(&self.snapshot.workspace, before);
-        let was_received = matches!(
-            old,
-            Entry::Leaf(Version::File { hash: Some(_), .. } | Version::Symlink(_))
-        );
         let is_irrelevant = match old {
-            Entry::Leaf(_) => !is_own && !was_received,
+            Entry::Leaf(_) => !is_own && !self.was_received(before, now),
             Entry::Directory => false,
             Entry::Absent => !is_own && !counts_new && !self.snapshot.is_partial,
             Entry::Unknown => !self.snapshot.is_partial || *before == Found::Hidden,
@@ -294,6 +290,18 @@ impl Walk<'_> {
                 version: None,
             });
         }
+    }
+
+    /// True for a symlink, and for a file that a job has received. If a layer has been deleted, that
+    /// may be any file that the new job stores.
+    fn was_received(&self, before: &Found, now: &Found) -> bool {
+        let is_stored = |workspace: &Workspace, found: &Found| {
+            matches!(found, Found::Node(node)
+                if workspace.entry(node.first).kind() == EntryKind::Symlink
+                    || matches!(workspace.content(node), NodeContent::Known(_) | NodeContent::Changed))
+        };
+        is_stored(&self.snapshot.workspace, before)
+            || self.snapshot.is_partial && is_stored(self.present.workspace, now)
     }
 
     /// False for a file that may be missing from the snapshot although it existed: it is hidden, or

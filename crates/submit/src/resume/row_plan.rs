@@ -10,8 +10,7 @@ use client::Connection;
 use client::escape::printable;
 use client::report::Failure;
 use client::study::StudyTable;
-use job::{ChunkValues, PlaceholderValues, TableRow, TemplateNames};
-use wire::job::JobSpec;
+use job::TemplateNames;
 use wire::path::as_path;
 use wire::{ChunkRange, ChunkSet, ChunkState};
 
@@ -19,6 +18,7 @@ use super::changes::{Changes, Stage};
 use super::fingerprints::input_paths;
 use super::parents::Parents;
 use super::report::{RunReason, StagePlan};
+use super::row::{Row, uses_number};
 use crate::select::{path_of_word, words};
 
 /// A chunk of a study: the position of its job among the earlier jobs, and its index in that.
@@ -37,14 +37,6 @@ pub(super) struct RowPlan {
     /// `Ok` if chunks continue from checkpoints. Otherwise the reason, if there are checkpoints.
     pub checkpoints: Result<(), Option<String>>,
     pub report: StagePlan,
-}
-
-/// A chunk of an earlier job or of the new one.
-pub(super) struct Row<'a> {
-    pub spec: &'a JobSpec,
-    table: &'a StudyTable,
-    pub number: u64,
-    cells: TableRow,
 }
 
 pub(super) struct RowComparison<'a, 'b> {
@@ -342,60 +334,4 @@ pub(super) fn has_reads(stage: Stage<'_>, (version, chunk): Source) -> bool {
         && job::can_reuse(spec)
         && !earlier.of_study.table.lacked_columns
         && result.is_some_and(|result| result.cache.is_some())
-}
-
-/// True if an argument, an environment variable or a path contains the number of the chunk.
-fn uses_number(spec: &JobSpec) -> bool {
-    let names = TemplateNames::of(spec);
-
-    let mut words = Vec::from_iter(&spec.command.arguments);
-    for input in &spec.project.chunk_inputs {
-        words.push(&input.path);
-        words.extend(&input.to);
-    }
-
-    // The text of `-I` is replaced only in the words above.
-    let mut others = Vec::from_iter(job::templates(spec));
-    for input in &spec.inputs.results {
-        others.extend([&input.path[..], &input.to]);
-    }
-
-    let other_names = names.without_replace();
-    words.iter().any(|word| names.has_number(word))
-        || others.iter().any(|word| other_names.has_number(word))
-}
-
-impl<'a> Row<'a> {
-    fn new(spec: &'a JobSpec, table: &'a StudyTable, index: u32) -> Result<Self, Failure> {
-        let number = spec.array.number(index);
-        Ok(Self {
-            spec,
-            table,
-            number,
-            cells: table.loaded.row(number)?,
-        })
-    }
-
-    fn key(&self) -> String {
-        self.table.key(self.number, &self.cells)
-    }
-
-    fn title(&self) -> String {
-        match self.table.identity(self.number, &self.cells) {
-            Some(identity) => format!("row {}", printable(identity.to_string().as_bytes())),
-            None if self.spec.array.count() == 1 => "it".into(),
-            None => format!("chunk {}", self.number),
-        }
-    }
-
-    pub(super) fn values(&self) -> ChunkValues<'_> {
-        ChunkValues {
-            row: &self.cells,
-            replace: self.spec.command.replace.as_deref(),
-            placeholders: PlaceholderValues {
-                chunk: self.number,
-                ..PlaceholderValues::default()
-            },
-        }
-    }
 }
