@@ -286,8 +286,8 @@ def test_of_hundreds_of_samples_only_the_changed_ones_run(ann, cluster, worker, 
     assert stored_bytes() - before < 300 * (256 << 10) / 10
 
 
-@pytest.mark.slow
-@pytest.mark.kinds("rootless", "root")
+@pytest.mark.ci
+@pytest.mark.kinds("rootless", slow=["root"])
 def test_an_upgraded_tool_in_usr_local_runs_again(ann, worker):
     def install(version):
         script = f"#!/bin/sh\\necho {version}\\n{RANDOM}\\n"

@@ -45,7 +45,7 @@ def test_all_rows_are_sorted_by_number_and_those_without_one_come_last(ann):
 
 
 @pytest.mark.ci
-def test_a_running_chunk_has_its_latest_line_but_no_fields(ann):
+def test_a_running_chunk_has_its_latest_line_and_values_but_no_final_ones(ann):
     script = r"""[ $ZG_CHUNK = 1 ] && printf '\r1%%\r2%%' >&2 || echo '{"loss": 1}'; sleep 1000"""
     ann.write({"script": script})
     ann.ok("zg submit --array 1-2 -- sh script")
@@ -54,7 +54,7 @@ def test_a_running_chunk_has_its_latest_line_but_no_fields(ann):
 
     rows = table(ann)
     assert [row["last_line"] for row in rows] == ["2%", '{"loss": 1}']
-    assert "loss" not in rows[0]
+    assert [(row["loss"], row["last.loss"]) for row in rows] == [("", ""), ("", "1")]
 
 
 @pytest.mark.ci

@@ -139,6 +139,8 @@ impl Connection {
             stages = vec![(stage.clone(), None)];
             found = stage;
             path = rest;
+        } else if may_be_stage && !path.contains('=') {
+            return Ok(None);
         }
 
         let mut parts = Vec::new();

@@ -10,7 +10,6 @@ import pickle
 import reprlib
 import struct
 import sys
-import traceback
 
 from .program import ClientProgram, mapped_input
 
@@ -42,7 +41,6 @@ def main():
         if value is not None:
             os.write(1, _value_line(value))
     except BaseException as error:
-        traceback.print_exc()
         is_ok, content = False, program.describe(error)
 
     with open(os.path.join(os.environ["ZG_OUTPUT_DIR"], RESULT), "wb") as file:
