@@ -260,7 +260,9 @@ def test_a_resumed_job_compares_the_contents_of_a_rows_directory(ann, options):
     ann.ok(line)
 
     ann.write({"in/a/deep/x": "9\n", "in/b/deep/x": "2\n", "in/c/deep/y": "4\n"})
-    assert ann.notes(f"{line} --resume", "1 of 3") == "9\n2\n3\n4\n"
+    # With --cache, the recorded reads decide.
+    reason = "1 of 3 chunks reused" if options == "--cache" else "in/a has changed"
+    assert ann.notes(f"{line} --resume", "1 of 3", reason) == "9\n2\n3\n4\n"
     assert ann.notes(f"{line} --resume", "3 of 3") == "9\n2\n3\n4\n"
     ann.ok(line, "9\n2\n3\n4\n")
 

@@ -3,6 +3,7 @@
 mod error;
 mod project;
 mod spec;
+mod study;
 mod table;
 
 pub use error::{ProjectError, SpecError, TableError};

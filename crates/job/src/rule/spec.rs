@@ -13,6 +13,7 @@ use wire::{bytes_text, limit, secret};
 
 use super::error::{SpecError, TableError};
 use super::project::check_project;
+use super::study::check_study;
 use super::table::{check_array, check_table};
 use crate::result_input::fixed_path;
 use crate::secret::{check_variable_name, needed_secrets};
@@ -238,27 +239,6 @@ fn check_host(spec: &JobSpec) -> Result<(), SpecError> {
 }
 
 /// Returns the rule of `--cache` that the job breaks, if any.
-fn check_study(spec: &JobSpec, chunk_count: u32) -> Result<(), SpecError> {
-    let mut waiting = wire::ChunkSet::new();
-    for ranges in spec.study.iter().flat_map(|study| study.awaited.values()) {
-        let mut earlier_end = 0;
-        for awaited in ranges {
-            let is_valid = awaited.count > 0
-                && awaited.range().is_within(chunk_count)
-                && awaited.earlier_range().is_within(u32::MAX)
-                && earlier_end <= u64::from(awaited.earlier)
-                && waiting.count_in(awaited.range()) == 0;
-            if !is_valid || spec.redundancy.is_some() {
-                return Err(SpecError::AwaitedChunks);
-            }
-
-            earlier_end = awaited.earlier_range().end();
-            waiting.insert(awaited.range());
-        }
-    }
-    Ok(())
-}
-
 fn check_cache(spec: &JobSpec) -> Result<(), SpecError> {
     let Some(cache) = &spec.cache else {
         return Ok(());
