@@ -1,12 +1,17 @@
 //! Output is read while a chunk runs: every byte once and in order, even if nodes die meanwhile.
 
 use std::io::{BufRead, BufReader, Lines};
+use std::ops::Range;
 use std::process::{Child, ChildStdout, Stdio};
 
 use crate::support::{Dev, until, wait_for};
 
 /// Writes a line every 200 ms until the file `$0` exists.
 const SCRIPT: &str = r#"i=0; while [ ! -e "$0" ]; do i=$((i+1)); echo "line $i"; sleep 0.2; done; echo end; echo told >&2"#;
+
+/// Writes each of 20 lines once the directory `$0` has a file with its number. So all attempts have
+/// the same output, however late the test reads it.
+const STEPPED_SCRIPT: &str = r#"for i in $(seq 20); do until [ -e "$0/$i" ]; do sleep 0.05; done; echo "line $i"; done; echo end"#;
 
 /// A command whose output is read line by line.
 struct Reader {
@@ -26,7 +31,7 @@ impl Reader {
     }
 
     /// Reads `line N` for each number in the range.
-    fn expect_lines(&mut self, numbers: std::ops::Range<usize>) {
+    fn expect_lines(&mut self, numbers: Range<usize>) {
         numbers.for_each(|number| {
             assert_eq!(
                 self.lines.next().expect("there is more").expect("text"),
@@ -107,7 +112,6 @@ fn followers_read_lines_as_they_are_written() {
 fn followers_miss_no_line_when_leader_load_balancer_and_worker_die() {
     as_root!();
     let dev = Dev::start_with(2, &["--phase", "3", "--no-gateway"]);
-    let go = dev.directory().join("end of lines");
     let mut run = Reader::start(
         &dev,
         &[
@@ -117,10 +121,16 @@ fn followers_miss_no_line_when_leader_load_balancer_and_worker_die() {
             "--",
             "sh",
             "-c",
-            SCRIPT,
-            &go.to_string_lossy(),
+            STEPPED_SCRIPT,
+            &dev.directory().to_string_lossy(),
         ],
     );
+    let release = |numbers: Range<usize>| {
+        for number in numbers {
+            dev.write(&number.to_string(), "");
+        }
+    };
+    release(1..2);
     run.expect_lines(1..2);
 
     let chunk = || dev.chunks("last")[0].clone();
@@ -131,14 +141,17 @@ fn followers_miss_no_line_when_leader_load_balancer_and_worker_die() {
     victims
         .iter()
         .for_each(|name| dev.signal(name, libc::SIGKILL));
+    release(2..10);
     run.expect_lines(2..10);
 
     // The next attempt writes the same lines again.
     let worker = until("it runs", || chunk()["node"].as_str().map(str::to_owned));
     dev.signal(&dev.name_of("id", worker), libc::SIGKILL);
+    until("it runs again", || (chunk()["attempt"] == 2).then_some(()));
+    release(10..20);
     run.expect_lines(10..20);
 
-    std::fs::write(&go, "").expect("written");
+    release(20..21);
     run.expect_rest(20);
     assert_eq!(chunk()["attempt"], 2);
 }
