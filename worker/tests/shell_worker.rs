@@ -400,18 +400,21 @@ fn each_failure_has_a_cause_and_a_message() {
     let job = site.run(b"", &[], &directory);
     assert_eq!(site.results[&(job, 0)].exit_code, Some(126));
 
-    let limited = JobSpec {
-        limits: ChunkLimits {
-            time_limit_ms: Some(200),
-            ..ChunkLimits::default()
-        },
-        ..JobSpec::default()
-    };
-    let (result, streams) = site.shell("trap '' TERM; echo begun; sleep 100; sleep 100", limited);
-    assert_eq!(
-        (result.cause, streams.stdout()),
-        (Cause::Timeout, "begun\n")
-    );
+    // On a busy machine, a short limit can expire before the shell has run its first command.
+    let output = [200, 2_000, 20_000].into_iter().find_map(|limit_ms| {
+        let limited = JobSpec {
+            limits: ChunkLimits {
+                time_limit_ms: Some(limit_ms),
+                ..ChunkLimits::default()
+            },
+            ..JobSpec::default()
+        };
+        let (result, streams) =
+            site.shell("trap '' TERM; echo begun; sleep 100; sleep 100", limited);
+        assert_eq!(result.cause, Cause::Timeout);
+        (!streams.stdout().is_empty()).then_some(streams)
+    });
+    assert_eq!(output.expect("the output is kept").stdout(), "begun\n");
 
     let declared = JobSpec {
         outputs: JobOutputs {
