@@ -86,7 +86,9 @@ def screen(reader, command):
     """Runs a command in a terminal, and returns the lines that stay on the screen."""
     line = shlex.quote(f"stty cols {COLUMNS} rows 40; {command}")
     # The input is a pipe that never ends, because `script` would type its end as a character.
-    printed = reader.run(f"TERM=xterm script --quiet --command {line} /dev/null <> <(:)").output
+    # The other end must not be a child of `script`, which stops reading when any child exits.
+    script = f": | TERM=xterm script --quiet --command {line} /dev/null <> /dev/stdin"
+    printed = reader.run(script).output
 
     uncolored = re.sub(r"\x1b\[\d*m", "", printed)
     # A status of several lines is drawn without wrapping, and erased line by line.
