@@ -6,6 +6,7 @@ All descendants of the command inherit the seccomp filter. Root may install one 
 namespaces: no new namespaces and no mounts, as under the default filter of Docker.
 overlay: mounts of an overlay fail and all others work, as for a user before Linux 5.11.
 pidfd: `pidfd_open` is missing, as on RHEL 8.
+flushes: `fsync` and `syncfs` succeed, but do nothing.
 """
 
 import ctypes
@@ -21,6 +22,10 @@ CALLS = {
     "x86_64": {"clone": 56, "mount": 165, "umount2": 166, "unshare": 272, "seccomp": 317},
     "aarch64": {"clone": 220, "mount": 40, "umount2": 39, "unshare": 97, "seccomp": 277},
 }[os.uname().machine]
+CALLS |= {
+    "x86_64": {"fsync": 74, "syncfs": 306},
+    "aarch64": {"fsync": 82, "syncfs": 267},
+}[os.uname().machine]
 # Newer calls have the same number on all processors.
 CALLS |= {"open_tree": 428, "move_mount": 429, "fsopen": 430, "pidfd_open": 434, "clone3": 435}
 MOUNT_CALLS = ["mount", "umount2", "open_tree", "move_mount", "fsopen"]
@@ -30,6 +35,8 @@ CLONE_NEW_ANY = 0x7E020000
 LOAD, JUMP_IF_EQUAL, JUMP_IF_SET, RETURN = 0x20, 0x15, 0x45, 0x06
 NUMBER_OFFSET, FIRST_ARGUMENT_OFFSET = 0, 16
 ALLOW, FAIL_WITH, NOTIFY = 0x7FFF0000, 0x00050000, 0x7FC00000
+# With the error number 0, the call returns 0.
+SKIP = FAIL_WITH
 SET_MODE_FILTER, NEW_LISTENER, CONTINUE = 1, 8, 1
 RECEIVE, SEND = 0xC0502100, 0xC0182101
 NOTIFICATION = struct.Struct("QIIiIQ6Q")
@@ -51,6 +58,9 @@ def compile_filter(denied):
 
     if "pidfd" in denied:
         program += rule("pidfd_open", FAIL_WITH | ENOSYS)
+
+    if "flushes" in denied:
+        program += rule("fsync", SKIP) + rule("syncfs", SKIP)
 
     if "namespaces" in denied:
         for call in ["unshare", *MOUNT_CALLS]:

@@ -4,13 +4,17 @@
 //! after the other: a compiler running next to a real cluster would make its timeouts expire.
 //! Nondeterministic checks belong in `soak`.
 
+mod flushes;
 mod guarantees;
 mod junit;
 mod report;
 mod runner;
 
+use std::process::Command;
+
 use crate::steps::Steps;
 use crate::{Result, cargo, execute, setup, tidy};
+use flushes::without_flushes;
 pub(crate) use report::Report;
 pub(crate) use runner::Runner;
 
@@ -130,12 +134,14 @@ fn run_tier(tier: &Tier, filter: Filter<'_>, steps: &mut Steps, report: &mut Rep
 
     steps.run(&format!("{name}: without a cluster"), || {
         let filterset = format!("({selected}) - {end_to_end}");
-        rust_tests(tier, &filterset, cpu_count(), report)
+        let mut tests = rust_tests(tier, &filterset, cpu_count())?;
+        report.run(&Runner::Nextest, &mut tests)
     });
     // These tests spend much of their time waiting, so run one more at a time than there are CPUs.
     steps.run(&format!("{name}: end to end, in Rust"), || {
         let filterset = format!("({selected}) & {end_to_end}");
-        rust_tests(tier, &filterset, cpu_count() + 1, report)
+        let tests = rust_tests(tier, &filterset, cpu_count() + 1)?;
+        report.run(&Runner::Nextest, &mut without_flushes(tests))
     });
     if !matches!(filter, Filter::Crate(_)) {
         steps.run(&format!("{name}: end to end, in Python"), || {
@@ -148,13 +154,13 @@ fn run_tier(tier: &Tier, filter: Filter<'_>, steps: &mut Steps, report: &mut Rep
     });
 }
 
-fn rust_tests(tier: &Tier, filterset: &str, threads: usize, report: &mut Report) -> Result {
+fn rust_tests(tier: &Tier, filterset: &str, threads: usize) -> Result<Command> {
     let mut tests = Runner::Nextest.command()?;
     tests
         .args(["--filterset", filterset, "--run-ignored", tier.run_ignored])
         .args(["--no-tests=pass", "--status-level=slow"])
         .arg(format!("--test-threads={threads}"));
-    report.run(&Runner::Nextest, &mut tests)
+    Ok(tests)
 }
 
 fn python_tests(tier: &Tier, filter: Filter<'_>, report: &mut Report) -> Result {
@@ -170,7 +176,7 @@ fn python_tests(tier: &Tier, filter: Filter<'_>, report: &mut Report) -> Result 
     if let Filter::Name(part) = filter {
         tests.args(["-k", part]);
     }
-    report.run(&runner, &mut tests)
+    report.run(&runner, &mut without_flushes(tests))
 }
 
 fn check_limit(tier: &Tier, count: usize) -> Result {
