@@ -9,10 +9,12 @@ from pathlib import Path
 from statistics import median
 
 import one_machine
+import overheads
 import slow_links
 from lab import Cluster
 
-ROWS = [*one_machine.ROWS, *slow_links.ROWS]
+ONE_MACHINE_ROWS = one_machine.ROWS | overheads.ROWS
+ROWS = [*ONE_MACHINE_ROWS, *slow_links.ROWS]
 COLUMNS = [
     "work",
     "cluster",
@@ -106,8 +108,8 @@ def main():
     print_line(*COLUMNS)
     print("|---" * len(COLUMNS) + "|")
     for name in arguments.rows or ROWS:
-        if name in one_machine.ROWS:
-            run_on_one_machine(one_machine.ROWS[name], arguments)
+        if name in ONE_MACHINE_ROWS:
+            run_on_one_machine(ONE_MACHINE_ROWS[name], arguments)
         else:
             for worker in arguments.workers:
                 run_with_slow_links(slow_links.ROWS[name], worker, arguments)

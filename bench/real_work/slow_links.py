@@ -170,7 +170,26 @@ def results(site):
     return measure
 
 
+def cache_hits(site):
+    person = site.new_person()
+    person.write({"data": "hello\n"})
+    sweep = "zg run --cache --array 1-200 --shell 'sleep 0.05; cat data'"
+    person.ok(sweep)
+
+    def run_on_new_worker():
+        with site.new_worker() as worker, worker.link.measure() as traffic:
+            seconds = seconds_of(person, f"{sweep} --node {worker.name}")
+        return seconds, traffic.round_trips
+
+    def measure():
+        seconds, trips = site.repeat(run_on_new_worker)
+        yield Result("200 hits of the cache on a new worker", seconds, counts=round_trips(trips))
+
+    return measure
+
+
 ROWS = {
+    "cache_hits": cache_hits,
     "pip": lambda site: train(site, "pip"),
     "uv": lambda site: train(site, "uv"),
     "many_files": many_files,

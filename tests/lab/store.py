@@ -9,13 +9,13 @@ KEY, SECRET = "key-of-ann", "secret-of-ann"
 
 
 class Store:
-    """SeaweedFS on a machine of its own, with the bucket `lab`."""
+    """SeaweedFS with the bucket `lab`. It listens on loopback if its machine has no address."""
 
-    def __init__(self, cluster):
+    def __init__(self, machine):
         packages = ["seaweedfs", "rclone", "duckdb-cli"]
         self.software = conda_environment(REPOSITORY / "target/deploy-cache/buckets", *packages)
-        machine = cluster.add_machine("s3")
-        self.endpoint = f"http://{machine.address}:8333"
+        address = machine.address or "127.0.0.1"
+        self.endpoint = f"http://{address}:8333"
 
         remote = {"TYPE": "s3", "PROVIDER": "SeaweedFS", "ENDPOINT": self.endpoint}
         remote |= {"ACCESS_KEY_ID": KEY, "SECRET_ACCESS_KEY": SECRET}
@@ -29,7 +29,7 @@ class Store:
         (self.shell.home / "users.json").write_text(json.dumps({"identities": [user]}))
         self.shell.start(
             "weed",
-            f"weed server -dir=$HOME -ip={machine.address} -volume.max=100 "
+            f"weed server -dir=$HOME -ip={address} -volume.max=100 "
             "-master.volumeSizeLimitMB=100 -s3 -s3.config=$HOME/users.json",
         )
         probe = "rclone -q --low-level-retries 1 mkdir s3:lab && echo | rclone -q rcat s3:lab/x"

@@ -90,7 +90,7 @@ def test_the_guide_to_s3_as_written(start_cluster):
     ann = cluster.login("ann")
     enter_project(ann)
 
-    store = Store(cluster)
+    store = Store(cluster.add_machine("s3"))
     store.write({f"raw/{it.name}": it.read_bytes() for it in (ann.directory / "data").iterdir()})
     keys = f"aws_access_key_id = {KEY}\naws_secret_access_key = {SECRET}\n"
     ann.write({"../.aws/config": f"[default]\nendpoint_url = {store.endpoint}\n"})

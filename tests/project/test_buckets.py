@@ -30,7 +30,7 @@ def cluster(request, programs):
 
 @pytest.fixture(scope="module")
 def store(cluster):
-    return Store(cluster)
+    return Store(cluster.add_machine("s3"))
 
 
 @pytest.fixture
