@@ -468,7 +468,7 @@ messages! {
         class: u16;
         /// If the file already exists, read and verify it again before relying on it.
         is_checked: Bit16;
-    } body "None."
+    } body "None. A second frame may have a whole file of at most 64 KiB, which is then committed at once."
 
     /// Answers `put_begin` and permits the sender to send blocks.
     31 PutGrant "put_grant" from [Storage] min 57 {
@@ -883,7 +883,9 @@ messages! {
         is_reset: bool;
         /// The packet is from the worker's end.
         is_from_worker: bool;
-    } body "At most 64 KiB of the stream."
+        /// The sender accepts large bodies. A relay that does not forward them drops this field.
+        accepts_large: bool;
+    } body "At most 64 KiB of the stream, or 512 KiB if the receiver accepts large bodies."
 
     /// A gang of the worker has changed, so it should send a `lease_request` before its next
     /// heartbeat.

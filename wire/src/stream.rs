@@ -5,10 +5,12 @@
 use crate::{ClientKey, Duration, NodeId, OutputStream, choice_record};
 
 /// Number of bytes that a receiver buffers for one stream, and that a sender keeps until they are
-/// acknowledged.
+/// acknowledged, until the window has grown.
 pub const WINDOW_SIZE: usize = 2 << 20;
 /// Maximum number of a stream's bytes in one packet.
-pub const PACKET_SIZE_MAX: usize = 64 << 10;
+pub const PACKET_SIZE_MAX: usize = 512 << 10;
+/// The same without `StreamPacket::accepts_large`.
+pub const SMALL_PACKET_SIZE_MAX: usize = 64 << 10;
 /// Maximum amount of input that a worker offers to a program that has not read any yet: the
 /// capacity of the smallest pipe.
 pub const OFFER_SIZE_MAX: usize = 4_096;

@@ -9,8 +9,10 @@
 
 use std::collections::VecDeque;
 
-use wire::stream::{PACKET_SIZE_MAX, WINDOW_SIZE};
+use wire::stream::{PACKET_SIZE_MAX, SMALL_PACKET_SIZE_MAX, WINDOW_SIZE};
 use wire::{Duration, Instant, StreamPacket};
+
+use crate::window::Window;
 
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between packets while nothing has arrived through the current relay.
@@ -33,6 +35,9 @@ struct Sender {
     /// The bytes from offset `acknowledged` on.
     buffer: VecDeque<u8>,
     acknowledged: u64,
+    window: Window,
+    /// True if the other end and the relay take packets of `PACKET_SIZE_MAX`.
+    may_send_large: bool,
     /// Offset of the next byte to send.
     next: u64,
     /// The other end accepts the bytes below this offset.
@@ -48,6 +53,7 @@ struct Receiver {
     /// The bytes before offset `received` that have not been consumed.
     buffer: VecDeque<u8>,
     received: u64,
+    window: Window,
     missed_round: u32,
     has_last: bool,
     /// `received` and the limit in the last packet to the other end.
@@ -64,25 +70,34 @@ impl Sender {
         self.round = self.round.wrapping_add(1).max(1);
     }
 
-    /// Removes and returns the bytes for the next packet.
-    fn take(&mut self) -> Vec<u8> {
-        let ready = self.end().min(self.limit).saturating_sub(self.next);
-        let length = (ready as usize).min(PACKET_SIZE_MAX);
-        let start = (self.next - self.acknowledged) as usize;
-        self.next += length as u64;
-
+    /// The buffered bytes from `offset` on, as far as they are contiguous in memory.
+    fn bytes_from(&self, offset: u64) -> &[u8] {
+        let start = (offset - self.acknowledged) as usize;
         let (front, back) = self.buffer.as_slices();
-        let split = front.len();
-        let end = start + length;
-        let in_front = &front[start.min(split)..end.min(split)];
-        let in_back = &back[start.saturating_sub(split)..end.saturating_sub(split)];
-        [in_front, in_back].concat()
+        match start.checked_sub(front.len()) {
+            Some(start) => &back[start..],
+            None => &front[start..],
+        }
+    }
+
+    /// Advances by the bytes of the next packet, and returns their number.
+    fn take(&mut self) -> usize {
+        let size_max = if self.may_send_large {
+            PACKET_SIZE_MAX
+        } else {
+            SMALL_PACKET_SIZE_MAX
+        };
+        let allowed = self.limit.saturating_sub(self.next).min(size_max as u64);
+        let length = self.bytes_from(self.next).len().min(allowed as usize);
+
+        self.next += length as u64;
+        length
     }
 }
 
 impl Receiver {
     fn space(&self) -> usize {
-        WINDOW_SIZE - self.buffer.len()
+        self.window.size() - self.buffer.len()
     }
 
     fn limit(&self) -> u64 {
@@ -129,7 +144,7 @@ impl StreamEnd {
         if self.sender.is_finished {
             0
         } else {
-            WINDOW_SIZE - self.sender.buffer.len()
+            self.sender.window.size() - self.sender.buffer.len()
         }
     }
 
@@ -166,6 +181,22 @@ impl StreamEnd {
         self.receiver.has_last && self.receiver.buffer.is_empty()
     }
 
+    /// Grows the windows that limit the stream. Their growth is taken from `budget`.
+    pub(crate) fn grow_windows(&mut self, now: Instant, budget: &mut usize) {
+        let Self {
+            sender, receiver, ..
+        } = self;
+        sender.window.on_passed(sender.acknowledged, now, budget);
+
+        let consumed = receiver.received - receiver.buffer.len() as u64;
+        receiver.window.on_passed(consumed, now, budget);
+    }
+
+    /// Bytes that the windows have taken from the budget.
+    pub(crate) fn growth(&self) -> usize {
+        self.sender.window.growth + self.receiver.window.growth
+    }
+
     /// Records that packets use a different relay from now on.
     pub(crate) fn on_new_relay(&mut self, now: Instant) {
         self.sender.go_back();
@@ -185,6 +216,7 @@ impl StreamEnd {
             sender.next = sender.next.max(packet.received);
         }
         sender.limit = sender.limit.max(packet.limit);
+        sender.may_send_large = packet.accepts_large;
         sender.is_finish_acknowledged |= packet.has_last && sender.is_finished;
         if packet.missed_round == sender.round {
             sender.go_back();
@@ -198,14 +230,14 @@ impl StreamEnd {
     }
 
     /// Returns the next packet to send and its body, if one is due.
-    pub(crate) fn next_packet(&mut self, now: Instant) -> Option<(StreamPacket, Vec<u8>)> {
+    pub(crate) fn next_packet(&mut self, now: Instant) -> Option<(StreamPacket, &[u8])> {
         let offset = self.sender.next;
-        let (body, interval) = if self.is_connected {
+        let (length, interval) = if self.is_connected {
             (self.sender.take(), KEEP_ALIVE_INTERVAL)
         } else {
-            (Vec::new(), PROBE_INTERVAL)
+            (0, PROBE_INTERVAL)
         };
-        if body.is_empty() && now < self.send_at && !self.receiver.has_news() {
+        if length == 0 && now < self.send_at && !self.receiver.has_news() {
             return None;
         }
 
@@ -220,9 +252,10 @@ impl StreamEnd {
             is_last: self.sender.is_finished && self.sender.next == self.sender.end(),
             has_last: self.receiver.has_last,
             wants_answer: !self.is_connected,
+            accepts_large: true,
             ..StreamPacket::DEFAULT
         };
-        Some((packet, body))
+        Some((packet, &self.sender.bytes_from(offset)[..length]))
     }
 }
 
@@ -257,6 +290,7 @@ mod tests {
         Lose(usize),
         /// Receives a packet, and keeps it to receive it again after the others.
         Repeat,
+        Grow,
         ChangeRelay,
         Wait(u64),
     }
@@ -299,9 +333,10 @@ mod tests {
                     side.end.consume(length);
                 }
                 Step::Send => {
-                    while let Some(packet) = self.sides[index].end.next_packet(now) {
-                        self.sent += packet.1.len();
-                        self.sides[1 - index].inbox.push_back(packet);
+                    while let Some((packet, body)) = self.sides[index].end.next_packet(now) {
+                        let body = body.to_vec();
+                        self.sent += body.len();
+                        self.sides[1 - index].inbox.push_back((packet, body));
                     }
                 }
                 Step::Receive(count) => {
@@ -311,6 +346,7 @@ mod tests {
                 }
                 Step::Lose(count) => drop(side.inbox.drain(..count.min(side.inbox.len()))),
                 Step::Repeat => side.inbox.extend(side.inbox.front().cloned()),
+                Step::Grow => side.end.grow_windows(now, &mut { usize::MAX }),
                 Step::ChangeRelay => side.end.on_new_relay(now),
                 Step::Wait(ms) => self.now = now + Duration::from_millis(ms),
             }
@@ -334,15 +370,16 @@ mod tests {
 
     fn a_step() -> impl Strategy<Value = Step> {
         prop_oneof![
-            3 => (0..WINDOW_SIZE).prop_map(Step::Write),
-            3 => (0..WINDOW_SIZE).prop_map(Step::Read),
-            5 => Just(Step::Send),
-            5 => (1..40_usize).prop_map(Step::Receive),
-            1 => (1..40_usize).prop_map(Step::Lose),
-            1 => Just(Step::Repeat),
-            1 => Just(Step::ChangeRelay),
-            1 => (0..2_000_u64).prop_map(Step::Wait),
-        ]
+                   3 => (0..WINDOW_SIZE).prop_map(Step::Write),
+                   3 => (0..WINDOW_SIZE).prop_map(Step::Read),
+                   5 => Just(Step::Send),
+                   5 => (1..40_usize).prop_map(Step::Receive),
+                   1 => (1..40_usize).prop_map(Step::Lose),
+                   1 => Just(Step::Repeat),
+        3 => Just(Step::Grow),
+                   1 => Just(Step::ChangeRelay),
+                   1 => (0..2_000_u64).prop_map(Step::Wait),
+               ]
     }
 
     proptest! {
@@ -395,6 +432,27 @@ mod tests {
 
         assert_eq!(pair.sides[0].unwritten.len(), 3 * WINDOW_SIZE);
         assert_eq!(pair.sent, WINDOW_SIZE);
+    }
+
+    #[test]
+    fn packets_are_small_unless_the_other_end_and_the_relay_accept_large_ones() {
+        let now = Instant(1);
+        for (accepts_large, expected) in [(false, SMALL_PACKET_SIZE_MAX), (true, PACKET_SIZE_MAX)] {
+            let mut end = StreamEnd::new(now);
+            end.write(&content(WINDOW_SIZE, 3));
+
+            let limit = WINDOW_SIZE as u64;
+            end.on_packet(
+                &StreamPacket {
+                    limit,
+                    accepts_large,
+                    ..StreamPacket::DEFAULT
+                },
+                b"",
+                now,
+            );
+            assert_eq!(end.next_packet(now).unwrap().1.len(), expected);
+        }
     }
 
     #[test]

@@ -9,5 +9,6 @@
 mod end;
 mod pump;
 pub mod records;
+mod window;
 
 pub use pump::{Pump, StreamSettings};

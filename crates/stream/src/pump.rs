@@ -19,6 +19,7 @@ use wire::stream::{PACKET_SIZE_MAX, RelayAddress};
 use wire::{ClientKey, Duration, FixedPart, Instant, PeerId, Role, StreamId, StreamPacket};
 
 use crate::end::StreamEnd;
+use crate::window::GROWTH_MAX;
 
 /// Interval at which the timers of all streams are checked.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,6 +44,8 @@ pub struct Pump {
     /// The streams that may have something to do.
     active: BTreeSet<StreamId>,
     tick_at: Instant,
+    /// Bytes by which the windows of the streams may still grow.
+    window_budget: usize,
     buffer: Vec<u8>,
 }
 
@@ -77,6 +80,7 @@ impl Pump {
             relays: BTreeMap::new(),
             active: BTreeSet::new(),
             tick_at: Instant(0),
+            window_budget: GROWTH_MAX,
             buffer: vec![0; PACKET_SIZE_MAX],
         })
     }
@@ -196,6 +200,7 @@ impl Pump {
                 continue;
             };
             stream.write_socket();
+            stream.end.grow_windows(now, &mut self.window_budget);
             stream.read_socket(&mut self.buffer, now);
             stream.send_packets(endpoint, id, self.is_worker, now);
 
@@ -250,6 +255,7 @@ impl Pump {
     fn remove(&mut self, endpoint: &mut Endpoint, id: StreamId) {
         let stream = self.streams.remove(&id).expect("the caller has found it");
         self.numbers.remove(&stream.number);
+        self.window_budget += stream.end.growth();
         if let Some(relay) = stream.relay {
             self.send_reset(endpoint, relay, id);
         }
@@ -333,7 +339,7 @@ impl Stream {
                 ..packet
             };
             // If the packet is dropped here, the other end detects the gap.
-            let _ = endpoint.send(relay, packet.frame(endpoint.node(), &body));
+            let _ = endpoint.send(relay, packet.frame(endpoint.node(), body));
         }
     }
 
