@@ -15,6 +15,8 @@ pub const OUTPUT_READ_SIZE_MAX: usize = 64 * KIB;
 pub const FRAMES_MAX: usize = 1 + 64;
 /// The largest file that is sent whole in answer to a 41-byte `file_request`.
 pub const WHOLE_FILE_SIZE_MAX: u64 = 64 * MIB as u64;
+/// Maximum size of a file that is attached to its `put_begin`, in bytes.
+pub const ATTACHED_SIZE_MAX: u64 = 64 * KIB as u64;
 
 /// Default number of replicas of each file.
 pub const REPLICAS_DEFAULT: u32 = 2;

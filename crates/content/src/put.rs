@@ -3,9 +3,12 @@
 //! An upload begins, sends blocks while it has credit, and commits. After any loss it begins again
 //! under the same upload number: the grant reports how many bytes the receiver has. Committing a
 //! stored file again succeeds, so if a receipt is lost, only the commit has to be repeated.
+//!
+//! A small file comes with its first `put_begin`. The receiver then answers with the receipts, or
+//! else with a grant.
 
 use node::{Endpoint, Frames};
-use wire::limit::BLOCK_SIZE;
+use wire::limit::{ATTACHED_SIZE_MAX, BLOCK_SIZE};
 use wire::record::Receipt;
 use wire::{
     Duration, ErrorCode, FileClass, FixedPart, Hash, Instant, Kind, NodeId, PeerId, PutBegin,
@@ -85,6 +88,8 @@ pub struct Put {
     progressed_at: Option<Instant>,
     /// True if blocks were resent after a timeout.
     is_repeating: bool,
+    /// True once `put_begin` was sent.
+    has_begun: bool,
     /// True if the commit failed once with `HashMismatch` and the upload started over.
     is_restarted: bool,
     /// True once the receiver has responded, which implies that it verified its replica if
@@ -109,6 +114,7 @@ impl Put {
             deadline: None,
             progressed_at: None,
             is_repeating: false,
+            has_begun: false,
             is_restarted: false,
             has_response: false,
             accepts_compressed: false,
@@ -168,9 +174,7 @@ impl Put {
         match self.state {
             PutState::Beginning if self.deadline.is_none() => {
                 self.deadline = Some(now + ANSWER_TIMEOUT);
-                vec![PutAction::Send {
-                    frame: self.begin(),
-                }]
+                vec![self.begin_action()]
             }
             PutState::Sending => self.blocks(now),
             PutState::Committing if self.deadline.is_none() => {
@@ -400,6 +404,28 @@ impl Put {
             ..PutBlock::DEFAULT
         };
         fixed.frame(self.sender, &[])
+    }
+
+    fn begin_action(&mut self) -> PutAction {
+        let frame = self.begin();
+        let PutContent {
+            length,
+            is_checked,
+            is_replica,
+            ..
+        } = self.content;
+
+        // Only `put_commit` can say that a file is a replica.
+        let is_first = !std::mem::replace(&mut self.has_begun, true);
+        if is_first && !is_checked && !is_replica && (1..=ATTACHED_SIZE_MAX).contains(&length) {
+            PutAction::SendBlock {
+                frame,
+                offset: 0,
+                length: length as usize,
+            }
+        } else {
+            PutAction::Send { frame }
+        }
     }
 
     fn begin(&self) -> Vec<u8> {

@@ -98,6 +98,8 @@ pub struct ReplicaClient {
     next_request: u64,
     /// A random number that distinguishes this connection's upload numbers.
     salt: u64,
+    /// See `ReplicaClients::in_lane`.
+    lane: u64,
 }
 
 impl ReplicaClient {
@@ -122,6 +124,7 @@ impl ReplicaClient {
             // Random, because responses to an earlier process of this node may still arrive.
             next_request: random,
             salt: random,
+            lane: 0,
         })
     }
 
@@ -256,7 +259,7 @@ impl ReplicaClient {
         };
         // A storage node may copy one file over several connections at once: each needs a distinct
         // upload number.
-        let number = upload_number(hash) ^ if is_replica { self.salt } else { 0 };
+        let number = upload_number(hash) ^ if is_replica { self.salt } else { self.lane };
         let mut put = Put::new(self.endpoint.node(), number, content);
 
         loop {
@@ -337,6 +340,7 @@ pub struct ReplicaClients {
     /// The connections, keyed by both endpoint and key, because a new node may take over the
     /// address of another.
     open: BTreeMap<(String, Option<ClientKey>), ReplicaClient>,
+    lane: u64,
 }
 
 impl ReplicaClients {
@@ -344,13 +348,21 @@ impl ReplicaClients {
         Self {
             ourselves,
             open: BTreeMap::new(),
+            lane: 0,
         }
+    }
+
+    /// Threads of one process that may upload equal files at the same time need different lanes.
+    /// Otherwise a storage node sees one upload, and answers only one of them.
+    pub fn in_lane(self, lane: u64) -> Self {
+        Self { lane, ..self }
     }
 
     pub fn to(&mut self, address: &ReplicaAddress) -> Result<&mut ReplicaClient, EndpointError> {
         let place = (address.endpoint.clone(), address.key);
         if !self.open.contains_key(&place) {
-            let replica = ReplicaClient::open(self.ourselves.endpoint_config(), address)?;
+            let mut replica = ReplicaClient::open(self.ourselves.endpoint_config(), address)?;
+            replica.lane = self.lane;
             self.open.insert(place.clone(), replica);
         }
         Ok(self.open.get_mut(&place).expect("inserted above"))

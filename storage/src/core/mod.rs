@@ -418,7 +418,9 @@ impl Storage {
                     "this key does not allow storing files",
                 ))
             }
-            ToStorage::PutBegin(begin, _) => self.on_put_begin(from, rights, sender, &begin),
+            ToStorage::PutBegin(begin, _) => {
+                self.on_put_begin(from, rights, sender, &begin, payload)
+            }
             ToStorage::PutBlock(block, _) => self.on_put_block(from, sender, &block, payload),
             ToStorage::PutCommit(commit, _) => {
                 let may_read = rights.may_read(FileId::of(commit.hash));

@@ -5,7 +5,7 @@
 //! again, but has no further effect.
 
 use content::ServeRefusal;
-use wire::limit::BLOCK_SIZE;
+use wire::limit::{ATTACHED_SIZE_MAX, BLOCK_SIZE};
 use wire::{
     ErrorCode, FileClass, FileId, Hash, Kind, NodeId, PeerId, PutAck, PutBegin, PutBlock,
     PutCommit, PutGrant,
@@ -36,6 +36,7 @@ impl Storage {
         rights: &SenderRights,
         sender: NodeId,
         begin: &PutBegin,
+        payload: u64,
     ) -> Result<(), ServeRefusal> {
         let key = (sender, begin.upload);
         let request = begin.request;
@@ -62,7 +63,7 @@ impl Storage {
                 // upload is abandoned.
                 (UploadState::Open, false) => {
                     self.abort_upload(key);
-                    self.on_put_begin(from, rights, sender, begin)
+                    self.on_put_begin(from, rights, sender, begin, payload)
                 }
                 (
                     UploadState::Beginning | UploadState::Checking { .. } | UploadState::Committing,
@@ -91,6 +92,7 @@ impl Storage {
             account,
             charge,
             state: UploadState::Beginning,
+            attached: None,
             contiguous: 0,
             blocks_in_flight: 0,
             active_at: self.now,
@@ -98,6 +100,18 @@ impl Storage {
         let order = upload.begin_order(begin.is_checked);
         self.uploads.open.insert(key, upload);
         self.order(PendingOrder::Begin { key, request }, order);
+
+        // Content that cannot be taken now is ignored. Its sender then gets a grant.
+        let is_whole = length == Some(payload) && (1..=ATTACHED_SIZE_MAX).contains(&payload);
+        let has_capacity = self.uploads.blocks_in_flight < self.config.limits.blocks_in_flight_max;
+        if is_whole && has_capacity && !begin.hash.is_nil() {
+            self.uploads
+                .open
+                .get_mut(&key)
+                .expect("inserted above")
+                .attached = Some(request);
+            self.write(key, 0, payload, false);
+        }
         Ok(())
     }
 
@@ -178,7 +192,9 @@ impl Storage {
             Ok(DiskOutput::Begun) => {
                 upload.state = UploadState::Open;
                 upload.active_at = self.now;
-                self.grant(key, request);
+                if upload.attached.is_none() {
+                    self.grant(key, request);
+                }
             }
             Ok(DiskOutput::Exists { length }) => {
                 self.uploads.open.remove(&key);
@@ -257,12 +273,20 @@ impl Storage {
             return Err(busy("the upload has exceeded its credit"));
         }
 
+        self.write(key, block.offset, length, is_compressed);
+        Ok(())
+    }
+
+    /// Writes the second frame of the current message to an open upload.
+    fn write(&mut self, key: UploadKey, offset: u64, length: u64, is_compressed: bool) {
+        let upload = self.uploads.open.get_mut(&key).expect("the caller has it");
+
         upload.blocks_in_flight += 1;
         self.uploads.blocks_in_flight += 1;
         let number = upload.number;
         let order = DiskOrder::Write {
             upload: number,
-            offset: block.offset,
+            offset,
             length,
             is_compressed,
         };
@@ -273,7 +297,6 @@ impl Storage {
             },
             order,
         );
-        Ok(())
     }
 
     pub(super) fn on_written(&mut self, key: UploadKey, number: u64, result: DiskResult) {
@@ -290,10 +313,20 @@ impl Storage {
 
         upload.blocks_in_flight -= 1;
         let to = upload.peer;
+        let attached = upload.attached.take();
+        if attached.is_some() && upload.state != UploadState::Open {
+            // The upload could not begin at once, so its sender gets a grant later.
+            return;
+        }
+
         match result {
             Ok(DiskOutput::Written { contiguous }) => {
                 upload.contiguous = contiguous;
                 upload.active_at = self.now;
+                if let Some(request) = attached {
+                    return self.commit_attached(key, request);
+                }
+
                 let fixed = PutAck {
                     upload: key.1,
                     contiguous,
@@ -308,6 +341,23 @@ impl Storage {
                 self.refuse(to, Kind::PutBlock, key.1, &refusal);
             }
             Ok(_) | Err(DiskError::Unchecked(_)) => unreachable!("a write returned {result:?}"),
+        }
+    }
+
+    /// Commits an upload whose content came with its `put_begin`.
+    fn commit_attached(&mut self, key: UploadKey, request: u64) {
+        let upload = &self.uploads.open[&key];
+        let to = upload.peer;
+        let commit = PutCommit {
+            request,
+            upload: key.1,
+            file_length: upload.contiguous,
+            hash: upload.hash,
+            ..PutCommit::DEFAULT
+        };
+
+        if let Err(refusal) = self.on_put_commit(to, key.0, &commit, false) {
+            self.refuse(to, Kind::PutCommit, request, &refusal);
         }
     }
 

@@ -47,6 +47,8 @@ pub struct Upload {
     /// The charge against the account's quota; `None` if the account has no storage quota.
     pub charge: Option<Charge>,
     pub state: UploadState,
+    /// The request number of `put_begin`, while the content that came with it is being written.
+    pub attached: Option<u64>,
     /// Length of the prefix that is on disk, in bytes.
     pub contiguous: u64,
     /// Number of blocks that wait for the disk.
