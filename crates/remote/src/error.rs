@@ -53,6 +53,11 @@ pub(crate) enum TransferError {
 }
 
 impl TransferError {
+    /// The message on one line, because only the last line of a failure is shown.
+    pub(crate) fn line(&self) -> String {
+        self.to_string().replace('\n', "\\n")
+    }
+
     pub(crate) fn usage() -> Self {
         Self::Lasting(
             "invalid arguments for a transfer. Use --input, --each-file or --get with a URL".into(),

@@ -2,7 +2,7 @@
 //! has a different version, or if the object changes during the transfer.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -31,25 +31,23 @@ struct Progress {
 impl WantedObject {
     pub(crate) fn parse(url: &str, version: &str, size: &str) -> Result<Self, TransferError> {
         let size = (!size.is_empty()).then(|| size.parse()).transpose();
+        Self::new(url, version, size.map_err(|_| TransferError::usage())?)
+    }
+
+    pub(crate) fn new(url: &str, version: &str, size: Option<u64>) -> Result<Self, TransferError> {
         let facts = ObjectFacts {
             version: (!version.starts_with(UNVERSIONED)).then(|| version.to_owned()),
-            size: size.map_err(|_| TransferError::usage())?,
+            size,
         };
 
         let location = Location::of(url)?;
         Ok(Self { location, facts })
     }
 
-    /// Writes the object to `path`, where `-` is standard output. Leaves no file behind on failure.
+    /// Writes the object to `path`. Leaves no file behind on failure.
     pub(crate) async fn fetch(&self, path: &str) -> Result<(), TransferError> {
         let path = Path::new(path);
         let failed = |error| TransferError::local(path, error);
-        if path == Path::new("-") {
-            let mut stdout = io::BufWriter::new(io::stdout().lock());
-            self.copy(&mut stdout).await?;
-            return stdout.flush().map_err(failed);
-        }
-
         path.parent()
             .map_or(Ok(()), fs::create_dir_all)
             .map_err(failed)?;
@@ -65,7 +63,10 @@ impl WantedObject {
     }
 
     /// Returns the object's modification time, if its store provides one.
-    async fn copy(&self, to: &mut dyn Write) -> Result<Option<SystemTime>, TransferError> {
+    pub(crate) async fn copy(
+        &self,
+        to: &mut dyn Write,
+    ) -> Result<Option<SystemTime>, TransferError> {
         let mut progress = Progress::default();
 
         // The outage timeout restarts after each attempt that made progress.
@@ -110,7 +111,9 @@ impl WantedObject {
             }
             to.write_all(new)
                 .map_err(|error| TransferError::local(url.as_ref(), error))?;
-            done.hasher.update(new);
+            if version.is_none() {
+                done.hasher.update(new);
+            }
             done.length += new.len() as u64;
         }
 

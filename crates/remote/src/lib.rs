@@ -7,7 +7,8 @@
 //!
 //! ```text
 //! list                        for each URL on standard input, prints a line of JSON with its objects
-//! get PATH URL VERSION SIZE   a PATH of - is standard output, and SIZE may be empty
+//! get PATH URL VERSION SIZE   fetches an object into a file. SIZE may be empty
+//! serve                       fetches the objects that a worker requests
 //! check URL                   writes an object below a prefix, and deletes it
 //! put URL                     writes the files that the input `written` lists
 //! manifest URL                writes that list, and reports the other objects below the prefix
@@ -27,6 +28,7 @@ mod http;
 mod list;
 mod object;
 mod put;
+pub mod serve;
 mod store;
 
 /// Runs a transfer. `arguments` begin with its verb.
@@ -41,14 +43,19 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
     let Err(error) = block_on(run(arguments)) else {
         return ExitCode::SUCCESS;
     };
-    // Only the last line of a failure is shown.
-    eprintln!("zg: {}", error.to_string().replace('\n', "\\n"));
+    eprintln!("zg: {}", error.line());
     ExitCode::FAILURE
 }
 
 async fn run(arguments: &[OsString]) -> Result<(), TransferError> {
     let words: Option<Vec<&str>> = arguments.iter().map(|word| word.to_str()).collect();
-    match words.unwrap_or_default()[..] {
+    let words = words.unwrap_or_default();
+    if words == ["serve"] {
+        return serve::serve().await;
+    }
+
+    error::check_variables()?;
+    match words[..] {
         ["list"] => list::print_all().await,
         ["get", path, url, version, size] => {
             WantedObject::parse(url, version, size)?.fetch(path).await
@@ -61,8 +68,6 @@ async fn run(arguments: &[OsString]) -> Result<(), TransferError> {
 }
 
 fn block_on(work: impl Future<Output = Result<(), TransferError>>) -> Result<(), TransferError> {
-    error::check_variables()?;
-
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
