@@ -2,6 +2,7 @@
 //! uploaded.
 
 pub(crate) mod collect;
+mod gather;
 pub(crate) mod interrupted_runs;
 pub(crate) mod merge;
 pub(crate) mod outbox;
@@ -14,6 +15,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use gather::UploadOrder;
 use interrupted_runs::collect_left;
 use node::channel::{self, Inbox};
 use wire::WallTime;
@@ -21,6 +23,7 @@ use wire::WallTime;
 use crate::core::LeftRun;
 use crate::host::order_queue::{OrderQueue, REPORTS_MAX};
 use crate::host::startup::Startup;
+use crate::host::storage::Connections;
 use crate::stage::InputState;
 use collect::OutputLimits;
 use outbox::RunOutputs;
@@ -37,7 +40,9 @@ pub(crate) struct OutputState {
     pub(crate) outbox: BTreeMap<u64, Arc<RunOutputs>>,
     /// The outputs of the runs that the earlier process of this worker left.
     pub(crate) left: Inbox<RunOutputs>,
-    pub(crate) uploader: OrderQueue<Arc<RunOutputs>>,
+    uploader: OrderQueue<UploadOrder>,
+    /// True if outputs were passed on since the last `UploadOrder::Flush`.
+    is_gathering: bool,
     pub(crate) uploaded: Inbox<Uploaded>,
     merger: merge::Merger,
     pub(crate) merged: Inbox<merge::Merged>,
@@ -65,14 +70,16 @@ impl OutputState {
             root: directory.root().to_owned(),
             free_bytes_min: config.free_bytes_min,
         };
-        let uploader = Uploader::start(
-            ourselves.clone(),
-            storage.clone(),
-            config.output_size_max,
-            disk,
-            inputs.cache.clone(),
-            uploaded_tx,
-        )?;
+        let uploader = gather::start(|position| {
+            let connections = Connections::new(ourselves.clone(), storage.clone(), position as u64);
+            Uploader::new(
+                connections,
+                config.output_size_max,
+                disk.clone(),
+                inputs.cache.clone(),
+                uploaded_tx.clone(),
+            )
+        })?;
 
         let limits = OutputLimits {
             size_max: config.output_size_max,
@@ -99,6 +106,7 @@ impl OutputState {
             outbox: BTreeMap::new(),
             left,
             uploader: OrderQueue::new(uploader),
+            is_gathering: false,
             uploaded,
         };
         Ok((outputs, left_runs))
@@ -121,6 +129,20 @@ impl OutputState {
             .outbox
             .get(&run)
             .expect("outputs are collected before they are uploaded");
-        self.uploader.push(outputs.clone());
+        self.push(outputs.clone());
+    }
+
+    /// Uploads outputs, which need not be in the outbox.
+    pub(crate) fn push(&mut self, outputs: Arc<RunOutputs>) {
+        self.uploader.push(UploadOrder::Upload(outputs));
+        self.is_gathering = true;
+    }
+
+    /// Passes on the outputs that are waiting. Unless `expects_more`, they are uploaded at once.
+    pub(crate) fn flush(&mut self, expects_more: bool) {
+        if !expects_more && std::mem::take(&mut self.is_gathering) {
+            self.uploader.push(UploadOrder::Flush);
+        }
+        self.uploader.flush();
     }
 }

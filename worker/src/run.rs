@@ -23,24 +23,27 @@ use std::sync::Arc;
 use image::cdi::ContainerEdits;
 use rustix::process::geteuid;
 use rustix::thread::{CpuSet, sched_getaffinity};
-use sandbox::{Connected, Groups, StartProgram};
+use sandbox::{Connected, Groups, NextRun, StartProgram};
 use wire::capabilities::{Capability, MissingCapability};
 use wire::stream::SessionCommand;
 use wire::{Executor, Instant, JobId, SandboxLevel};
 
-use crate::core::{CoreConfig, JobDetails, SlotIndex};
+use crate::core::{AppendedRun, CoreConfig, JobDetails, SlotIndex};
 use crate::host::environment::{WorkerVariables, inherited_variables, user_name};
 use crate::host::gpus::Gpus;
+use crate::host::launcher::Launcher;
 use crate::host::startup::Startup;
 use crate::host::sweep::Sweeper;
 use crate::host::user::{UnixUser, UserError, UserRules, listed_home};
 use crate::host::{machine_name, missing_capabilities};
 use crate::mount::Mount;
+use crate::plan::chunk::Chunk;
 use crate::plan::host::Host;
 use crate::plan::job::JobPlan;
 use crate::plan::planner::Planner;
-use crate::plan::run::{RunPlan, SessionPlan};
+use crate::plan::run::{RunPlan, SessionPlan, next_run};
 use crate::plan::slot::SlotNeeds;
+use crate::stage::chunk_run::ChunkRun;
 use crate::stage::hidden::hidden_paths;
 use current_run::Packing;
 use error::ProgramError;
@@ -60,6 +63,9 @@ pub(crate) struct RunState {
     /// Reserved containers are reached at this address.
     pub(crate) bound_ip: IpAddr,
     ports: ports::MemberPorts,
+    /// When the reports of the slots with a range are read next.
+    pub(crate) read_ranges_at: Instant,
+    pub(crate) launcher: Launcher,
     /// When the running programs are measured next.
     pub(crate) measure_at: Instant,
 }
@@ -123,6 +129,8 @@ impl RunState {
             bound_ip,
             ports: BTreeMap::new(),
             isolates,
+            read_ranges_at: Instant(0),
+            launcher: Launcher::detect(),
             measure_at: Instant(0),
         })
     }
@@ -147,6 +155,13 @@ impl RunState {
     pub(crate) fn plan_of(&self, job: JobId) -> Arc<JobPlan> {
         let plan = self.plans.get(&job);
         plan.expect("the core refers to known jobs only").clone()
+    }
+
+    /// A run of the job for which only the chunk is missing. It has no GPUs.
+    pub(crate) fn template_of(&self, job: &Arc<JobDetails>) -> ChunkRun {
+        let mut chunk = Chunk::new(0, job.clone(), self.plan_of(job.id), 0, 1);
+        chunk.name_hosts(&self.host);
+        ChunkRun::new(chunk)
     }
 
     /// See `CurrentRun::note_covered_path`.
@@ -188,6 +203,27 @@ impl RunState {
             may_be_in_slot: plan.may_pack_in_slot,
         };
         Ok(start)
+    }
+
+    /// Plans a run that is appended to the slot's range. Returns `None` if it must be started
+    /// alone, because its row has to be fetched or its command is invalid.
+    pub(crate) fn prepare_next(
+        &mut self,
+        index: SlotIndex,
+        appended: AppendedRun,
+    ) -> Option<(ChunkRun, NextRun)> {
+        let slot = self.slots.at(index);
+        let mut run = slot.current.as_ref()?.run.clone();
+        run.id = appended.run;
+        run.chunk = appended.chunk;
+        run.attempt = appended.attempt;
+        run.set_row(run.staged.row(&run.job.spec.table, run.chunk_number())?);
+
+        let staged = run.staged_inputs(None, &self.host.directory);
+        let place = slot.place(&self.gpus);
+        let mut next = next_run(&Planner::new(&self.host, &run, &staged, &place)).ok()?;
+        next.start.lease_end = appended.lease_end;
+        Some((run, next))
     }
 
     /// Returns the command that starts a session (`zg job shell`) beside the program of a slot.

@@ -9,7 +9,9 @@ mod disk;
 mod health;
 mod inputs;
 mod metrics;
+mod misses;
 mod outputs;
+mod ranges;
 mod runs;
 mod start;
 mod streams;
@@ -44,7 +46,7 @@ use crate::plan::chunk::Chunk;
 use crate::run::RunState;
 use crate::stage::InputState;
 use crate::stage::chunk_run::ChunkRun;
-use crate::stage::threads::StageOrder;
+use crate::stage::threads::JobOrder;
 use crate::stream::StreamState;
 use health::HealthMonitor;
 
@@ -274,6 +276,10 @@ impl Shell {
             disk_due,
             reads_due,
             is_busy.then_some(self.runs.measure_at),
+            self.runs
+                .slots
+                .has_ranges()
+                .then_some(self.runs.read_ranges_at),
         ]
         .into_iter()
         .flatten()
@@ -300,11 +306,18 @@ impl Shell {
         }
 
         // Handle ended programs first: they free slots for new chunks.
-        let ended = self.runs.slots.take_events().map_err(slots_failed)?;
-        self.check_inputs(&ended)?;
-        for (slot, event) in ended {
+        let reads_ranges = self.are_ranges_due();
+        let events = self
+            .runs
+            .slots
+            .take_events(reads_ranges)
+            .map_err(slots_failed)?;
+        let mount = self.take_misses(&events)?;
+        for (slot, event) in events {
+            self.check_inputs(slot, &event, mount)?;
             self.on_slot_event(slot, event)?;
         }
+        self.report_current_misses()?;
 
         let mut messages = Vec::new();
         self.endpoint
@@ -386,7 +399,7 @@ impl Shell {
         }
 
         let plan = self.runs.plan_of(job.id);
-        self.inputs.stager.push(StageOrder::Job(job, plan));
+        self.inputs.job_orders.push(JobOrder { job, plan });
     }
 
     fn settle(&mut self) -> Result<(), ShellError> {
@@ -491,6 +504,8 @@ impl Shell {
                 run,
                 lease_end,
             } => self.runs.slots.at(slot).renew(run, lease_end),
+            Action::Append { slot, runs } => return self.append(slot, &runs),
+            Action::Recall { slot } => self.recall(slot),
             Action::StartAgain { slot, run: _ } => self.try_start(slot),
             Action::Save {
                 slot,

@@ -7,6 +7,7 @@
 //! `stager.rs` asks each `source` for its files, and hands them to one of the two ways in `show`.
 //! `reuse` finds the runs of cached jobs that need not start at all.
 
+mod ahead;
 pub(crate) mod cache;
 pub(crate) mod chunk_run;
 pub(crate) mod hidden;
@@ -33,17 +34,19 @@ use node::channel::{self, Inbox, Outbox};
 use wire::record::InputCounts;
 use wire::{Duration, Instant, JobId, NodeId};
 
-use crate::core::Refusal;
+use crate::core::{JobDetails, Refusal, Worker};
 use crate::host::container_runtime::{ContainerRuntime, NoRuntime};
 use crate::host::directory::Directory;
 use crate::host::environment::WorkerVariables;
 use crate::host::order_queue::{OrderQueue, REPORTS_MAX};
 use crate::host::startup::{Startup, cannot_start_threads};
 use crate::host::storage::StorageList;
+use crate::host::thread_pool::ThreadPool;
 use crate::host::user::UserRules;
 use crate::mount::Mount;
 use crate::mount::fetcher::FetcherHandle;
 use crate::{Config, ShellError};
+use ahead::Lookahead;
 use cache::{Cache, CacheLimits};
 use chunk_run::ChunkRun;
 use hidden::hidden_paths;
@@ -55,7 +58,7 @@ use source::secrets::Secrets;
 use staged::StagedJob;
 use stager::{Stager, StagingContext};
 use stored_files::StoredFiles;
-use threads::{JOB_STAGERS, RUN_STAGERS, StageOrder, StagingResult};
+use threads::{JobOrder, StagingResult};
 
 /// Interval at which the pending reads of programs that are being stopped are failed.
 const READS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -69,8 +72,12 @@ pub(crate) struct InputState {
     /// For each job whose files cannot be fetched, the reason.
     pub(crate) stage_failures: BTreeMap<JobId, String>,
     pub(crate) staged_jobs: BTreeMap<JobId, Arc<StagedJob>>,
-    pub(crate) stager: OrderQueue<StageOrder>,
-    pub(crate) run_stager: OrderQueue<StageOrder>,
+    pub(crate) job_orders: OrderQueue<JobOrder>,
+    stager: Arc<Stager>,
+    /// The threads for runs, and for the ranges of `lookahead`. Slots limit the number of runs.
+    run_stagers: ThreadPool,
+    lookahead: Lookahead,
+    done: Outbox<StagingResult>,
     pub(crate) secrets: Arc<Secrets>,
     pub(crate) staged: Inbox<StagingResult>,
     /// Queries from the stagers to the masters.
@@ -164,8 +171,11 @@ impl InputState {
             mount,
             stage_failures: BTreeMap::new(),
             staged_jobs: BTreeMap::new(),
-            stager: start_stagers(&stager, JOB_STAGERS, &staged_tx)?,
-            run_stager: start_stagers(&stager, RUN_STAGERS, &staged_tx)?,
+            job_orders: threads::start(&stager, &staged_tx).map_err(cannot_start_threads)?,
+            stager,
+            run_stagers: ThreadPool::new("stager"),
+            lookahead: Lookahead::default(),
+            done: staged_tx,
             secrets,
             staged,
             queries,
@@ -174,6 +184,49 @@ impl InputState {
             reads_checked_at: Instant::default(),
             _mounted: mounted,
         })
+    }
+
+    /// Records the files of a job that is staged.
+    pub(crate) fn add_job(&mut self, job: JobId, staged: Arc<StagedJob>) {
+        self.staged_jobs.insert(job, staged);
+        self.lookahead.look_again();
+    }
+
+    /// Prepares the files of a run in the background. Its result arrives at `staged`.
+    pub(crate) fn stage_run(&self, run: ChunkRun) -> std::io::Result<()> {
+        let stager = self.stager.clone();
+        let done = self.done.clone();
+        // An error of `send` means that the worker is stopping.
+        self.run_stagers
+            .run(move || drop(done.send(threads::stage_run(&stager, run))))
+    }
+
+    /// Begins to fetch what newly queued chunks will need. `template` returns a run of a job.
+    pub(crate) fn stage_ahead(
+        &mut self,
+        core: &Worker,
+        jobs: &BTreeMap<JobId, Arc<JobDetails>>,
+        template: impl Fn(&Arc<JobDetails>) -> ChunkRun,
+    ) {
+        let (version, queued) = core.queued();
+        let staged_jobs = &self.staged_jobs;
+        let queued = queued.filter(|(job, _)| {
+            staged_jobs
+                .get(job)
+                .is_some_and(|staged| staged.needs_lookahead)
+        });
+
+        for range in self.lookahead.new_ranges(version, queued) {
+            let mut run = template(&jobs[&range.job]);
+            run.staged = staged_jobs[&range.job].clone();
+            let stager = self.stager.clone();
+
+            // Without a thread, each run fetches its own files.
+            let _ = self.run_stagers.run(move || {
+                stager.stage_ahead(run, range.chunks);
+                drop(range);
+            });
+        }
     }
 
     pub(crate) fn counts(&self) -> InputCounts {
@@ -287,13 +340,4 @@ fn start_fetcher(
     let fetcher = FetcherHandle::start(ourselves, cache.clone(), settings)?;
     fetcher.set_replicas(storage.addresses());
     Ok(fetcher)
-}
-
-fn start_stagers(
-    stager: &Arc<Stager>,
-    count: usize,
-    done: &Outbox<StagingResult>,
-) -> Result<OrderQueue<StageOrder>, ShellError> {
-    let orders = threads::start(stager, count, done).map_err(cannot_start_threads)?;
-    Ok(OrderQueue::new(orders))
 }

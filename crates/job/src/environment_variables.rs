@@ -67,7 +67,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("ZG_KEPT_FOR", "Set by `zg` when it runs a retained build: the name of the installed build."),
         ("ZG_INSTALLED", "Set by `zg` when a node restarts itself: the path of the installed program."),
         ("ZG_SERVER_KEYS", "Set by a server for its master: the public keys of its other processes."),
-        ("ZG_KILL_MODE", "Set to `mixed` by the units that `zg` writes: systemd then signals only the worker, so it holds back no results."),
+        ("ZG_KILL_MODE", "Tells a worker how it will be stopped, so that it need not hold back results. The units that `zg` writes set it to `mixed`, and `zg up` without a unit to `detached`."),
         ("ZG_RESTART_FAILED", "Set by `zg` when a worker continues to run its old program: the reason."),
         ("ZG_LOG", "The log level, such as `debug` or `info,node=trace`."),
         ("CUDA_VISIBLE_DEVICES", "The GPUs that a worker offers."),

@@ -43,6 +43,7 @@ mod protocol;
 mod rootfs;
 mod security;
 mod stamps;
+mod tickets;
 
 pub use backend::overlay::mount as overlay;
 pub use cgroup::{Group, Groups, TASKS_MAX, own_memory_limit};
@@ -59,7 +60,7 @@ pub use protocol::files::{
     BackendOrder, CopyOrder, Mount, OverlayOrder, RunFiles, RunInputs, Source, Writable, Writes,
 };
 pub use protocol::outputs::{OuterArea, Outputs, SharedInputs, WorkingDirectory, WorkspaceAreas};
-pub use protocol::pack::{PackOrder, PackScope};
+pub use protocol::pack::{Collected, PackOrder, PackScope};
 pub use protocol::paths::{
     CONTAINER_GROUPS, COPIED_DIRECTORIES, GROUPS, INPUT_DIRECTORY, MACHINE, PROGRAM_DIRECTORY,
     SAVED_STAMPS, SLOT, SLOT_DIRECTORIES, STAMPS, WORKER_EXECUTABLE, WORKER_NAME, WORKSPACE,
@@ -67,8 +68,8 @@ pub use protocol::paths::{
 };
 pub use protocol::settings::{NamespaceFiles, SlotSettings};
 pub use protocol::start::{
-    Checkpoint, Connected, Launcher, Limits, LiveOrder, LivePoint, NulByte, StandardStreams,
-    StartProgram,
+    Checkpoint, Connected, Launcher, Limits, LiveOrder, LivePoint, NextRun, NulByte,
+    StandardStreams, StartProgram,
 };
 pub use protocol::{ENGINE_AWAY, SlotCommand, SlotReport, StartError, outcome, relocation};
 pub use security::seccomp_landlock::denied_calls;

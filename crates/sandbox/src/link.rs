@@ -2,9 +2,10 @@
 //! reports.
 //!
 //! Sending and receiving do not block, except in `recv` and `wait_until_ready`. An event loop waits
-//! for [`SlotLink::as_fd`] to be readable (and writable while [`SlotLink::wants_write`]), then
-//! calls [`SlotLink::try_recv`] until it returns `None`.
-//! The descriptor is replaced once, when [`SlotLink::is_dying`] becomes true.
+//! for [`SlotLink::wakeups`] to be readable, or for [`SlotLink::as_fd`] to hang up (or to be
+//! writable while [`SlotLink::wants_write`]). Then it calls [`SlotLink::try_recv`] until that
+//! returns `None`. While the slot runs a range, the loop must also call it periodically.
+//! The link's descriptor is replaced once, when [`SlotLink::is_dying`] becomes true.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind, Read, Write};
@@ -24,14 +25,16 @@ use wire::SandboxLevel;
 use crate::cgroup::{Group, Memory};
 use crate::linux::clock::now;
 use crate::linux::descriptors;
+use crate::linux::pid_order::PidMark;
 use crate::linux::process_tree as tree;
 use crate::protocol::MESSAGE_SIZE_MAX;
 use crate::protocol::outcome::RunEnd;
 use crate::protocol::pack::PackOrder;
 use crate::protocol::paths::WORKER_NAME;
 use crate::protocol::settings::SlotSettings;
-use crate::protocol::start::StartProgram;
+use crate::protocol::start::{NextRun, StartProgram};
 use crate::protocol::{RUNS_MAX, SlotCommand, SlotReport, TooLong, first_of};
+use crate::tickets::TicketIssuer;
 
 /// How long a slot process may take to exit after its link is closed. This is longer than the time
 /// that the slot process itself waits for killed processes.
@@ -69,6 +72,7 @@ impl SlotEvent {
             | SlotReport::Opened { .. }
             | SlotReport::Frozen { .. }
             | SlotReport::Interrupted { .. }
+            | SlotReport::Continued
             | SlotReport::Signaled => false,
             SlotReport::Exited { .. } | SlotReport::Failed { .. } | SlotReport::Packed { .. } => {
                 true
@@ -82,7 +86,9 @@ impl SlotEvent {
 #[derive(Debug)]
 pub struct SlotLink {
     socket: UnixStream,
+    tickets: TicketIssuer,
     child: Child,
+    pid_mark: Option<PidMark>,
     read_buffer: Vec<u8>,
     incoming: Vec<u8>,
     outgoing: Vec<u8>,
@@ -91,6 +97,10 @@ pub struct SlotLink {
     files: VecDeque<OwnedFd>,
     /// Runs sent to the slot process whose end was not reported; at most RUNS_MAX.
     unfinished: BTreeSet<u64>,
+    /// The runs that were appended behind the unfinished one.
+    appended: VecDeque<u64>,
+    /// True if the slot waits for a ticket whenever it is idle.
+    is_reset: bool,
     state: LinkState,
     level: SandboxLevel,
     group: Option<Group>,
@@ -119,20 +129,23 @@ impl SlotLink {
         let group = Group::of(&settings);
         let memory = group.as_ref().map_or(Ok(None), Group::memory)?;
 
-        // Both ends close on exec. The child receives its end as standard input, and no other open
-        // file.
+        // All ends close on exec. The child receives its ends as standard input and output, and no
+        // other open file.
         let (socket, other) = UnixStream::pair()?;
         socket.set_nonblocking(true)?;
+        let (tickets, of_slot) = TicketIssuer::new()?;
         let child = std::process::Command::new(executable)
             .arg0(WORKER_NAME)
             .arg("slot")
             .stdin(Stdio::from(OwnedFd::from(other)))
-            .stdout(Stdio::null())
+            .stdout(Stdio::from(of_slot))
             .stderr(Stdio::inherit())
             .spawn()?;
 
         let mut link = SlotLink {
             socket,
+            tickets,
+            pid_mark: PidMark::new(child.id()),
             child,
             read_buffer: vec![0; READ_SIZE],
             incoming: Vec::new(),
@@ -140,6 +153,8 @@ impl SlotLink {
             reports: VecDeque::new(),
             files: VecDeque::new(),
             unfinished: BTreeSet::new(),
+            appended: VecDeque::new(),
+            is_reset: false,
             state: LinkState::Open,
             level: settings.level,
             group,
@@ -160,6 +175,20 @@ impl SlotLink {
     /// The process id of the slot process.
     pub fn pid(&self) -> u32 {
         self.child.id()
+    }
+
+    /// True if the slot process has a lower id than all processes that it has started.
+    pub fn precedes_its_programs(&self) -> bool {
+        self.pid_mark.is_some_and(PidMark::precedes_all)
+    }
+
+    /// A descriptor that is readable from when the slot has urgent reports until `clear_wakeups`.
+    pub fn wakeups(&self) -> BorrowedFd<'_> {
+        self.tickets.as_fd()
+    }
+
+    pub fn clear_wakeups(&self) {
+        self.tickets.clear_wakeups();
     }
 
     /// Waits until the slot process can start programs. Returns false if the process has exited
@@ -198,12 +227,78 @@ impl SlotLink {
             self.unfinished.len() < RUNS_MAX,
             "run {run} exceeds the limit of its slot"
         );
-        self.send(&SlotCommand::Start(start))?;
+        SlotCommand::Start(start).append_to(&mut self.outgoing)?;
+        if std::mem::take(&mut self.is_reset) {
+            self.issue_or_close(run);
+        }
+        self.write();
+
         assert!(
             self.unfinished.insert(run),
             "run {run} was given to its slot twice"
         );
         Ok(())
+    }
+
+    /// Appends runs to the range of the unfinished run, and returns how many of them were accepted.
+    /// At most `RANGE_LENGTH_MAX` runs may wait.
+    pub fn append(&mut self, runs: Vec<NextRun>) -> usize {
+        if self.is_idle() || self.state != LinkState::Open {
+            return 0;
+        }
+
+        let mut numbers = Vec::new();
+        for next in runs {
+            let run = next.start.run;
+            if SlotCommand::Append(next)
+                .append_to(&mut self.outgoing)
+                .is_err()
+            {
+                break;
+            }
+            numbers.push(run);
+        }
+        self.write();
+
+        if self.tickets.issue(&numbers).is_err() {
+            return 0;
+        }
+        self.appended.extend(&numbers);
+        numbers.len()
+    }
+
+    /// Takes back the appended runs that have not started, and returns the first of them. The
+    /// reports of all runs before the last started one can then be received without waiting.
+    pub fn recall(&mut self) -> Option<u64> {
+        let runs = self.tickets.withdraw();
+
+        // Once the end of a run is reported, the caller counts the next one as started.
+        if let Some(run) = runs.iter().find(|run| self.unfinished.contains(run)) {
+            self.issue_or_close(*run);
+        }
+
+        let first = runs.into_iter().find(|run| self.appended.contains(run))?;
+        self.appended.retain(|run| *run < first);
+        Some(first)
+    }
+
+    /// Without its ticket, a run might never start. `Died` then reports it.
+    fn issue_or_close(&self, run: u64) {
+        if self.tickets.issue(&[run]).is_err() {
+            self.close();
+        }
+    }
+
+    /// Records the end of a run. If the slot is reset, the next appended run takes its place.
+    fn on_ended(&mut self, run: u64, is_reset: bool) {
+        self.unfinished.remove(&run);
+        self.is_reset = is_reset;
+        if is_reset {
+            self.unfinished.extend(self.appended.pop_front());
+        } else {
+            self.appended.clear();
+            self.tickets.withdraw();
+        }
     }
 
     /// Starts a session command alongside a run's program. `Left` reports its end, unless the slot
@@ -318,18 +413,25 @@ impl SlotLink {
                 | SlotReport::Frozen { .. }
                 | SlotReport::Packed { .. }
                 | SlotReport::Interrupted { .. }
+                | SlotReport::Continued
                 | SlotReport::Signaled => (),
-                SlotReport::Exited { run, end, .. } => {
-                    self.unfinished.remove(run);
+                SlotReport::Exited {
+                    run,
+                    end,
+                    collected,
+                    ..
+                } => {
+                    self.on_ended(
+                        *run,
+                        collected.as_ref().is_some_and(|outputs| outputs.is_reset),
+                    );
                     // Reset the count of out-of-memory kills, so that a later `Died` does not
                     // report this one again.
                     if *end == RunEnd::OutOfMemory {
                         self.memory.as_mut().map(Memory::has_killed);
                     }
                 }
-                SlotReport::Failed { run, .. } => {
-                    self.unfinished.remove(run);
-                }
+                SlotReport::Failed { run, .. } => self.on_ended(*run, false),
             }
             return Some(SlotEvent::Reported(report));
         }

@@ -5,5 +5,6 @@ pub mod descriptors;
 pub mod directory_state;
 pub mod namespace;
 pub(crate) mod path;
+pub(crate) mod pid_order;
 pub(crate) mod process_tree;
 pub(crate) mod syscall;

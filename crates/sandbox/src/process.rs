@@ -18,6 +18,7 @@ mod grace_period;
 pub(crate) mod lease;
 pub(crate) mod live;
 mod packing;
+mod range;
 mod saving;
 pub(crate) mod setup;
 mod signals;
@@ -35,6 +36,8 @@ use std::time::{Duration, Instant};
 use libc::pid_t;
 use nix::poll::{PollFd, PollFlags, ppoll};
 use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
+use rustix::net::SendFlags;
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getpriority_process, getrlimit, kill_process, kill_process_group,
 };
@@ -55,11 +58,13 @@ use crate::protocol::pack::{PackOrder, PackScope};
 use crate::protocol::start::{Launcher, StartProgram};
 use crate::protocol::{Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, first_of};
 use crate::rootfs::{Entered, Sandbox};
+use crate::tickets::Tickets;
 use grace_period::Grace;
 use lease::SlotLease;
 use live::LiveRun;
+use range::Range;
 use setup::{READ_SIZE, prepare, receive_settings};
-use signals::{Terminations, wait_for, waiting_mask};
+use signals::{StopSignals, wait_for, waiting_mask};
 use stdio::redirect::ErrorFile;
 use stdio::spool::Streams;
 
@@ -70,6 +75,9 @@ const STARTED_DELAY: Duration = Duration::from_millis(4);
 /// How long the output of a new run stays in its pipes, so that a short run's output is read only
 /// once, after it ends.
 const OUTPUT_DELAY: Duration = Duration::from_millis(1);
+
+/// The same for an appended run. The runs before it were short, and have printed little.
+const APPENDED_OUTPUT_DELAY: Duration = Duration::from_millis(20);
 
 /// Time that the packer has to finish its pack after it was asked to stop.
 const PACKER_STOP_TIME_MAX: Duration = Duration::from_secs(10);
@@ -125,7 +133,7 @@ pub fn run() -> ! {
 /// Enters the slot's cgroup and sandbox, and serves the link. With a sandbox, a child process
 /// serves the link, and this process waits for it. Returns the exit code.
 fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
-    let mut link = prepare()?;
+    let (mut link, tickets) = prepare()?;
     let (settings, incoming) = receive_settings(&mut link)?;
     let lock = lease::lock_slot(&settings.directory);
 
@@ -140,7 +148,7 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     let sandbox = match entered {
         Entered::Outside(child) => {
             // The worker must notice when the child closes its end.
-            drop(link);
+            drop((link, tickets));
             return wait_for(child);
         }
         Entered::Inside(sandbox) => sandbox,
@@ -152,7 +160,7 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
         *group = None;
     }
 
-    let mut slot = SlotProcess::new(link, incoming, memory, cpu_time, exit, sandbox)?;
+    let mut slot = SlotProcess::new(link, tickets, incoming, memory, cpu_time, exit, sandbox)?;
     slot.report(&SlotReport::Ready);
     let served = slot.flush().and_then(|_| slot.serve());
     slot.kill_all();
@@ -197,6 +205,10 @@ struct RunningProgram {
     /// True if the last save was skipped.
     has_skipped_save: bool,
     live: Option<LiveRun>,
+    /// When the run's pipes are handed to the thread that stores its output.
+    watch_at: Instant,
+    /// The run's command, as long as the slot may collect its outputs by itself.
+    start: Option<StartProgram>,
 }
 
 /// A copier that was started.
@@ -239,7 +251,14 @@ impl RunningProgram {
             save_notes: ErrorFile::default(),
             has_skipped_save: false,
             live: None,
+            watch_at: started + OUTPUT_DELAY,
+            start: None,
         }
+    }
+
+    /// True if the run has lasted so long that its pipes may be full.
+    fn needs_watching(&self) -> bool {
+        self.grace.is_some() || self.end.is_none() && self.watch_at <= now()
     }
 
     /// Records the end of the main process.
@@ -252,6 +271,7 @@ impl RunningProgram {
 
 struct SlotProcess {
     link: UnixStream,
+    tickets: Tickets,
     null: OwnedFd,
     /// The cgroup's memory controller; `None` if the slot cannot limit memory.
     memory: Option<Memory>,
@@ -260,7 +280,7 @@ struct SlotProcess {
     /// The open files for leaving the cgroup; `None` without a cgroup.
     exit: Option<GroupExit>,
     oom_score: Option<OomScore>,
-    terminations: Terminations,
+    stop_signals: StopSignals,
     sandbox: Sandbox,
     streams: Streams,
     error_file: ErrorFile,
@@ -287,6 +307,7 @@ struct SlotProcess {
     /// The running session commands, with their run and session numbers.
     joined: BTreeMap<pid_t, (u64, u64)>,
     waiting: VecDeque<StartProgram>,
+    range: Range,
     /// The waiting run whose inputs have been copied.
     copied: Option<u64>,
     /// The sweeper command of the previous run, if it has not succeeded yet.
@@ -298,6 +319,7 @@ struct SlotProcess {
 impl SlotProcess {
     fn new(
         link: UnixStream,
+        tickets: Tickets,
         incoming: Vec<u8>,
         memory: Option<Memory>,
         cpu_time: Option<CpuTime>,
@@ -306,6 +328,7 @@ impl SlotProcess {
     ) -> io::Result<SlotProcess> {
         Ok(SlotProcess {
             link,
+            tickets,
             null: rustix::fs::open(
                 c"/dev/null",
                 OFlags::RDONLY | OFlags::CLOEXEC,
@@ -315,7 +338,7 @@ impl SlotProcess {
             cpu_time,
             exit,
             oom_score: OomScore::open(),
-            terminations: Terminations::open()?,
+            stop_signals: StopSignals::open()?,
             sandbox,
             streams: Streams::new()?,
             error_file: ErrorFile::default(),
@@ -334,6 +357,7 @@ impl SlotProcess {
             clean_directories: CleanDirectories::default(),
             joined: BTreeMap::new(),
             waiting: VecDeque::new(),
+            range: Range::default(),
             copied: None,
             unswept: Vec::new(),
             strays: ProcessTree::new(),
@@ -353,8 +377,8 @@ impl SlotProcess {
             let timeout = self.timeout(is_new, has_delayed);
             let [is_readable, is_signaled, is_alarmed] = self.wait(true, timeout)?;
 
-            if is_signaled && self.terminations.take() {
-                self.report(&SlotReport::Signaled);
+            if is_signaled {
+                self.check_stop_signals();
             }
             if is_readable && !self.receive()? {
                 return Ok(());
@@ -366,7 +390,7 @@ impl SlotProcess {
                 && self
                     .running
                     .as_ref()
-                    .is_some_and(|running| running.end.is_none() || running.grace.is_some())
+                    .is_some_and(RunningProgram::needs_watching)
             {
                 self.streams.watch()?;
             }
@@ -387,6 +411,16 @@ impl SlotProcess {
             self.start_next();
             if (has_delayed && !is_new || self.is_urgent) && !self.flush()? || self.is_spoiled {
                 return Ok(());
+            }
+        }
+    }
+
+    /// Reports a stop signal from outside. The current run may be affected, so it ends its range.
+    fn check_stop_signals(&mut self) {
+        if let Some(report) = self.stop_signals.take() {
+            self.report(&report);
+            if let Some(running) = &mut self.running {
+                running.start = None;
             }
         }
     }
@@ -414,8 +448,12 @@ impl SlotProcess {
                 .as_ref()
                 .is_some_and(|packer| packer.kill_at.is_some());
 
+        let until_watched = self.running.as_ref().map_or(Duration::ZERO, |running| {
+            running.watch_at.saturating_duration_since(now())
+        });
+
         let timeouts = [
-            (is_new, OUTPUT_DELAY),
+            (is_new, until_watched),
             (has_delayed, STARTED_DELAY),
             (is_ending, grace_period::CHECK_INTERVAL),
         ];
@@ -425,19 +463,24 @@ impl SlotProcess {
             .or_else(|| self.running.as_ref()?.time_to_memory_check())
     }
 
-    /// Waits until the link is readable, a child ends, output cannot be stored, the lease ends, or
-    /// the timeout expires. Returns whether the link is readable, whether SIGTERM is pending, and
-    /// whether output cannot be stored.
+    /// Waits until the link is readable, a child ends, output cannot be stored, the lease ends, an
+    /// awaited ticket arrives, or the timeout expires. Returns whether the link is readable,
+    /// whether a stop signal is pending, and whether output cannot be stored.
     fn wait(&self, for_link: bool, timeout: Option<Duration>) -> io::Result<[bool; 3]> {
         let mut files = [
             self.link.as_fd(),
-            self.terminations.as_fd(),
+            self.stop_signals.as_fd(),
             self.streams.alarm(),
             self.lease.timer(),
+            self.tickets.as_fd(),
         ]
         .map(|file| PollFd::new(file, PollFlags::POLLIN));
 
-        let count = if for_link { files.len() } else { 0 };
+        let count = if for_link {
+            files.len() - usize::from(!self.range.awaits_ticket())
+        } else {
+            0
+        };
         match ppoll(
             &mut files[..count],
             timeout.map(Into::into),
@@ -480,14 +523,23 @@ impl SlotProcess {
     }
 
     fn execute(&mut self, command: SlotCommand) -> io::Result<()> {
+        // The command may be about a run whose ticket has arrived together with it.
+        if !matches!(command, SlotCommand::Start(_) | SlotCommand::Append(_))
+            && self.take_next_run()
+        {
+            self.start_next();
+        }
+
         match command {
             SlotCommand::Open(_) => return Err(io::Error::other(Malformed)),
             SlotCommand::Start(start) => {
                 if self.waiting.len() + usize::from(self.running.is_some()) == RUNS_MAX {
                     return Err(io::Error::other(Malformed));
                 }
+                self.range = Range::default();
                 self.waiting.push_back(start);
             }
+            SlotCommand::Append(next) => self.range.runs.push_back(next),
             SlotCommand::Terminate { run, notice } => {
                 if self.has_run(run) {
                     // A save must not use up the grace period. The end of the run is saved anyway.
@@ -500,6 +552,7 @@ impl SlotProcess {
                     let grace = Grace::begin(&self.processes_of_run());
                     let running = self.running.as_mut().expect("checked above");
                     running.grace = Some(grace);
+                    running.start = None;
                     // An interactive shell ignores SIGTERM.
                     if running.has_terminal && running.end.is_none() {
                         signal_child(running.main, Signal::HUP);
@@ -625,6 +678,8 @@ impl SlotProcess {
             usage: Usage::default(),
             memory_peak_bytes: None,
             contents: SlotContents::Outputs,
+            ended_at: lease::boot_time_us(),
+            collected: None,
         });
     }
 
@@ -636,6 +691,8 @@ impl SlotProcess {
                 Some(_) if self.has_program() => self.finish(),
                 Some(_) => self.finish_copying(),
                 None => {
+                    self.take_next_run();
+
                     // Do not start a run whose lease has expired: even opening its files may
                     // truncate the files of another attempt.
                     let next = self.waiting.front();
@@ -669,6 +726,7 @@ impl SlotProcess {
             SlotReport::Ready
             | SlotReport::Started { .. }
             | SlotReport::Frozen { .. }
+            | SlotReport::Continued
             | SlotReport::Interrupted { .. } => (),
             SlotReport::Exited { .. }
             | SlotReport::Failed { .. }
@@ -680,24 +738,39 @@ impl SlotProcess {
         report.append_to(&mut self.outgoing);
     }
 
-    /// Sends all queued reports. Returns false if the worker has closed the link. Only a pack
-    /// can exceed the socket buffer, and no program runs while that is sent.
+    /// Sends all queued reports, and wakes the worker. Returns false if it has closed the link.
     fn flush(&mut self) -> io::Result<bool> {
-        let sent = self.link.write_all(&self.outgoing);
-        self.outgoing.clear();
-        self.is_urgent = false;
-        match sent {
-            Ok(()) => Ok(true),
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    ErrorKind::BrokenPipe | ErrorKind::ConnectionReset
-                ) =>
-            {
-                Ok(false)
-            }
-            Err(error) => Err(error),
+        let has_reports = !self.outgoing.is_empty();
+        let is_open = self.send_reports()?;
+        if has_reports {
+            self.tickets.wake_worker();
         }
+        Ok(is_open)
+    }
+
+    /// Like `flush`, but wakes the worker only if the link is full. That takes packs, and no program
+    /// runs while those are sent.
+    fn send_reports(&mut self) -> io::Result<bool> {
+        let outgoing = std::mem::take(&mut self.outgoing);
+        self.is_urgent = false;
+
+        let mut rest = &outgoing[..];
+        while !rest.is_empty() {
+            match rustix::net::send(&self.link, rest, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
+                Ok(length) => rest = &rest[length..],
+                Err(Errno::AGAIN) => {
+                    self.tickets.wake_worker();
+                    ppoll(
+                        &mut [PollFd::new(self.link.as_fd(), PollFlags::POLLOUT)],
+                        None,
+                        None,
+                    )?;
+                }
+                Err(Errno::PIPE | Errno::CONNRESET) => return Ok(false),
+                Err(errno) => return Err(errno.into()),
+            }
+        }
+        Ok(true)
     }
 }
 

@@ -20,9 +20,9 @@ use std::io;
 use wire::{Record, choice_record, frame};
 
 use outcome::{EXIT_CODE_NOT_STARTABLE, RunEnd, SlotContents, Usage};
-use pack::PackOrder;
+use pack::{Collected, PackOrder};
 use settings::SlotSettings;
-use start::StartProgram;
+use start::{NextRun, StartProgram};
 
 /// Maximum size of a frame in bytes. The kernel accepts at most 6 MiB of arguments and environment
 /// together.
@@ -83,6 +83,10 @@ pub enum SlotCommand {
     /// Tell the user why a checkpoint of a run could not be stored.
     #[bilrost(tag(11), message)]
     NoteFailedSave { run: u64, why: String },
+    /// Append a run to the range of the current one. It starts when the slot has collected the run
+    /// before it, if its ticket is still there (`tickets.rs`). `Start` begins a new range.
+    #[bilrost(12)]
+    Append(NextRun),
 }
 
 /// A report from a slot process to the worker: `Ready` first, then exactly one `Exited` or `Failed`
@@ -92,7 +96,7 @@ pub enum SlotReport {
     #[bilrost(tag(1), message)]
     Ready,
     /// The program has started. If the run ends within a few milliseconds, this is sent together
-    /// with its end.
+    /// with its end. An appended run gets no such report.
     #[bilrost(tag(2), message)]
     Started { run: u64, pid: u32 },
     /// The main process has ended, and no process of the run is left. Never with
@@ -108,6 +112,10 @@ pub enum SlotReport {
         /// Peak memory of all processes of the run together, if they exceeded its limit.
         memory_peak_bytes: Option<u64>,
         contents: SlotContents,
+        /// When the run ended, in microseconds of `CLOCK_BOOTTIME`.
+        ended_at: u64,
+        /// See `StartProgram::pack_on_success`. If this is `None`, the range has ended.
+        collected: Option<Collected>,
     },
     #[bilrost(tag(4), message)]
     Failed { run: u64, error: StartError },
@@ -154,6 +162,9 @@ pub enum SlotReport {
         stdout_length: u64,
         stderr_length: u64,
     },
+    /// The slot has received SIGCONT from outside its sandbox. Slurm announces SIGTERM in this way.
+    #[bilrost(tag(11), message)]
+    Continued,
 }
 
 /// The reason why a program could not be started.
@@ -209,7 +220,7 @@ pub(crate) fn first_of<T: for<'a> Record<'a>>(buffer: &[u8]) -> io::Result<Optio
     Ok(Some((record, frame.rest)))
 }
 
-choice_record!(SlotCommand, 1 - 11);
+choice_record!(SlotCommand, 1 - 12);
 
 impl SlotCommand {
     /// Appends this command's frame.
@@ -223,7 +234,7 @@ impl SlotCommand {
     }
 }
 
-choice_record!(SlotReport, 1 - 10);
+choice_record!(SlotReport, 1 - 11);
 
 impl SlotReport {
     /// The report of a packer that could not start or was killed.
@@ -357,6 +368,12 @@ mod tests {
             usage,
             memory_peak_bytes: Some(6),
             contents: SlotContents::Scratch,
+            ended_at: 7,
+            collected: Some(Collected {
+                stdout: b"out".to_vec(),
+                pack: Some(Vec::new()),
+                ..Collected::default()
+            }),
         };
         let error = StartError {
             exit_code: 127,

@@ -111,6 +111,8 @@ pub(crate) struct Sandbox {
     /// The paths that `mounted` had when they were mounted.
     mounted_at: Vec<PathBuf>,
     points: MountPoints,
+    /// The mount points of `mounted` in the private `/tmp`, relative to `/zg`.
+    tmp_points: Vec<PathBuf>,
     /// True once the machine's directories are read-only.
     is_protected: bool,
     /// The last mount that a run without a sandbox has had on the machine.
@@ -159,6 +161,7 @@ impl Sandbox {
             mounted: Vec::new(),
             mounted_at: Vec::new(),
             points: MountPoints::default(),
+            tmp_points: Vec::new(),
             is_protected: false,
             on_machine: None,
             seccomp_landlock: None,
@@ -210,6 +213,10 @@ impl Sandbox {
     /// Returns the path by which this process reaches a file in the slot's directory.
     pub(crate) fn slot_path(&self, name: impl AsRef<Path>) -> PathBuf {
         self.host_path(&self.slot.join(name))
+    }
+
+    pub(crate) fn tmp_points(&self) -> &[PathBuf] {
+        &self.tmp_points
     }
 
     /// False at level `none`, where programs see the whole machine.
@@ -398,7 +405,7 @@ impl Sandbox {
     /// Removes all mounts of the last run.
     pub(crate) fn unmount_all(&mut self) -> io::Result<()> {
         self.mounts = None;
-
+        self.tmp_points.clear();
         while let Some(mount) = self.mounted.pop() {
             match unmount(descriptor_path(&mount), UnmountFlags::DETACH) {
                 // The mount point was deleted after the run, and the mount with it.

@@ -198,6 +198,7 @@ impl Worker {
             attempt: request.attempt,
             origin,
             since: now,
+            is_appended: false,
         };
         let behind = Some(request.behind).filter(|behind| *behind > 0);
         self.accept(queued, behind, now, actions);
@@ -305,7 +306,7 @@ impl Worker {
             range,
             attempt,
             origin,
-            since: _,
+            ..
         } = queued;
         let job = self.jobs.at(id).expect("the caller has added the job");
         let can_run = self.can_ever_run(job);

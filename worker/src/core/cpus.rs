@@ -59,6 +59,13 @@ impl CpuLoads {
         }
     }
 
+    /// Gives the CPUs of a run that has ended to the next one.
+    pub(super) fn pass_on(&mut self, from: u64, to: u64) {
+        let chosen = self.by_run.remove(&from);
+        self.by_run
+            .insert(to, chosen.expect("a run has CPUs from its start"));
+    }
+
     pub(super) fn run_count(&self) -> usize {
         self.by_run.len()
     }

@@ -43,6 +43,12 @@ impl Pace {
         self.chunk_time_us = Some(mean.max(1));
     }
 
+    /// The number of chunks that one slot runs in this time.
+    pub(super) fn chunks_in(&self, time: Duration) -> u64 {
+        self.chunk_time_us
+            .map_or(0, |each| time.as_micros() as u64 / each)
+    }
+
     pub(super) fn has_succeeded(&self) -> bool {
         self.chunk_time_us.is_some()
     }

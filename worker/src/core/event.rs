@@ -108,6 +108,16 @@ pub struct KeyedRun {
     pub bundle: Option<Bundle>,
 }
 
+/// A chunk that a slot starts by itself, in the resources of the run before it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct AppendedRun {
+    pub run: u64,
+    pub chunk: u32,
+    pub attempt: u32,
+    /// See `Action::Start`.
+    pub lease_end: Option<u64>,
+}
+
 /// The data that the shell needs to run chunks of a job.
 #[derive(Clone, PartialEq, Debug)]
 pub struct JobDetails {
@@ -405,6 +415,21 @@ pub enum Event<'a> {
     SlotProcessEnded {
         slot: SlotIndex,
     },
+    /// The run has succeeded, and its slot has collected its outputs and can run a range. The next
+    /// appended chunk counts as started. `Exited` follows.
+    SlotReset {
+        run: u64,
+    },
+    /// The chunks that were appended in the slot will not start there, from the run `first` on.
+    Recalled {
+        slot: SlotIndex,
+        first: u64,
+    },
+    /// The program of the run has ended, and no signal that stops the worker can have caused that.
+    /// `Exited` follows.
+    Unsignaled {
+        run: u64,
+    },
     /// The program of a run ended at `at`, and none of its processes is left.
     Exited {
         run: u64,
@@ -610,6 +635,18 @@ pub enum Action {
         lease_end: Option<u64>,
         /// Set for a member. The outputs of member 0 are kept even if they are empty.
         gang: Option<Box<GangStart>>,
+    },
+    /// Let the slot start these chunks of its run's job, one after the other. They are dropped
+    /// when a run of the slot ends or fails to start without `SlotReset`. The shell may refuse
+    /// some with `Recalled`.
+    Append {
+        slot: SlotIndex,
+        runs: Vec<AppendedRun>,
+    },
+    /// Take back the appended chunks that have not started, answering `Recalled` if there are any.
+    /// Then report the runs that the slot has ended, without delay.
+    Recall {
+        slot: SlotIndex,
     },
     /// Change the `lease_end` of a run, and thaw the run if it is frozen.
     Renew {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::{ChunkRange, ChunkSet, JobId};
 
 use super::Worker;
+use super::queue::Queued;
 use super::settings::UNCONFIRMED_MAX;
 
 impl Worker {
@@ -12,6 +13,7 @@ impl Worker {
     pub fn check_invariants(&self) {
         self.check_slots();
         self.check_chunks();
+        self.check_ranges();
         self.results.check_invariants();
         let live = self.queued_count() + self.running_count() as u64;
         let credit = u64::from(self.chunks_accepted());
@@ -27,6 +29,20 @@ impl Worker {
         );
         assert_eq!(self.cpus.run_count(), runs.len(), "a run has kept its CPUs");
         self.slots.check_invariants();
+    }
+
+    fn check_ranges(&self) {
+        let appended = self.queue.entries().filter(|queued| queued.is_appended);
+        let mut marked = Vec::from_iter(
+            appended
+                .flat_map(Queued::singles)
+                .map(|queued| (queued.job, queued.range.first)),
+        );
+        let mut in_slots = Vec::from_iter(self.ranges.chunks());
+
+        marked.sort();
+        in_slots.sort();
+        assert_eq!(marked, in_slots, "the queue and the ranges disagree");
     }
 
     fn check_chunks(&self) {

@@ -36,6 +36,9 @@ pub(super) struct WorkerJob {
     pub(super) holding: u32,
     pub(super) running: u32,
     pub(super) pace: Pace,
+    /// Rises with each `Event::SlotReset`, and is halved by each run without one. It limits the
+    /// length of ranges, so that few chunks are appended in vain.
+    pub(super) reset_streak: u32,
     pub(super) time_limit: Option<Duration>,
     pub(super) signal: Option<EarlySignal>,
     /// Time between SIGTERM and SIGKILL.
@@ -61,6 +64,8 @@ pub(super) struct WorkerJob {
     pub(super) leases_ahead: bool,
     /// True if the job's runs are frozen while the lease is expired.
     pub(super) freezes: bool,
+    /// See `job::shares_paths`.
+    pub(super) shares_paths: bool,
     /// True if a chunk that has run must not be returned for another attempt.
     pub(super) runs_once: bool,
     pub(super) keep: Keep,
@@ -179,6 +184,7 @@ impl Worker {
             holding: 0,
             running: 0,
             pace: Pace::default(),
+            reset_streak: 0,
             time_limit: spec.limits.time_limit_ms.map(Duration::from_millis),
             signal: spec.limits.signal,
             chunk_count: details.chunk_count,
@@ -206,6 +212,7 @@ impl Worker {
             is_leased,
             leases_ahead: job::has_short_lease(spec) && spec.requirements.members.is_none(),
             freezes: is_leased && (job::shares_paths(spec) || job::may_write_in_place(spec)),
+            shares_paths: job::shares_paths(spec),
             runs_once: spec.retry.crash_limit == 0,
             keep: spec.outputs.keep,
             client_stdin: spec.inputs.client_stdin,

@@ -5,7 +5,7 @@
 //! the run when the lease expires, even if this process hangs. See
 //! `doc/internals/decisions/0030-leases.md`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wire::gang::{GangStates, MemberReport, MemberReports};
 use wire::limit::LEASES_PER_REQUEST_MAX;
@@ -83,11 +83,12 @@ impl Lease {
 
     /// True if the first chunk of this queue entry may start.
     pub(super) fn allows(&self, queued: &Queued) -> bool {
-        let claim = self.claims.get(&(queued.job, queued.range.first));
-        !self.is_over
-            && claim.is_some_and(|claim| {
-                claim.attempt == queued.attempt && claim.state == ClaimState::Granted
-            })
+        !self.is_over && self.is_granted(queued.job, queued.range.first, queued.attempt)
+    }
+
+    pub(super) fn is_granted(&self, job: JobId, chunk: u32, attempt: u32) -> bool {
+        let claim = self.claims.get(&(job, chunk));
+        claim.is_some_and(|claim| claim.attempt == attempt && claim.state == ClaimState::Granted)
     }
 
     pub(super) fn drop_claim(&mut self, job: JobId, chunk: u32) {
@@ -245,9 +246,13 @@ impl Worker {
     /// each heartbeat.
     pub(super) fn renew_lease(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.update_claims(now);
+        // A chunk that is still appended has started, and is abandoned when its slot reports that.
+        let appended: BTreeSet<_> = self.ranges.chunks().collect();
         let claims = &mut self.lease.claims;
         let refused: Vec<_> = claims
-            .extract_if(.., |_, claim| claim.state == ClaimState::Refused)
+            .extract_if(.., |place, claim| {
+                claim.state == ClaimState::Refused && !appended.contains(place)
+            })
             .collect();
         for ((job, chunk), _) in refused {
             self.fail_range(job, ChunkRange::one(chunk), Cause::Requeued, now, actions);

@@ -24,6 +24,8 @@ use super::stop_reason::StopReason;
 use super::{Timer, Worker};
 
 const SIGKILL: u8 = 9;
+/// A reused result takes longer only to wait for its record, which queued chunks fetch ahead.
+const REUSE_TIME_MAX: Duration = Duration::from_millis(1);
 
 const ALL_CHUNKS: ChunkRange = ChunkRange {
     first: 0,
@@ -143,7 +145,7 @@ impl Worker {
                 .queue
                 .entries()
                 .skip(index)
-                .position(|queued| self.may_start(queued, now))
+                .position(|queued| !queued.is_appended && self.may_start(queued, now))
             else {
                 break;
             };
@@ -208,34 +210,56 @@ impl Worker {
     ) {
         let job = self
             .jobs
-            .at_mut(self.queue.at(index).job)
+            .at(self.queue.at(index).job)
             .expect("a job with chunks is known");
-        job.running += 1;
-        self.activity.has_started |= !job.shape.is_self_test();
         let need = job.need.clone();
-        let seed_peer = job.seed_peer;
         let lease_end = job.freezes.then_some(self.lease.ends_at);
-        let disturbance =
-            (job.staging == StagingState::Failed).then_some(Disturbance::InputMissing);
-
         let gang = self.members.gang_of(self.queue.at(index));
         let gang = gang.map(|gang| Box::new(gang.start.clone()));
 
-        let Queued {
-            job,
-            range,
-            attempt,
-            origin,
-            since: _,
-        } = self.queue.take(index, 1);
-        self.lease.drop_claim(job, range.first);
         self.last_run += 1;
-        let run = SlotRun {
-            run: self.last_run,
-            job,
-            chunk: range.first,
-            attempt,
-            origin,
+        let run = self.take_queued(index, self.last_run, now);
+        let memory = need.is_memory_reserved.then_some(need.resources.memory);
+        let cpus_milli = need.resources.cpus_milli as u32;
+        let cpus = self.cpus.choose(run.run, cpus_milli);
+        let gpus = self.slots.gpus.positions(&devices);
+        let slot = self.slots.occupy(run, need, devices);
+
+        if gang.as_ref().is_none_or(|gang| gang.rank == 0) {
+            self.expect_save(slot, run.job, now);
+        }
+        actions.push(Action::Start {
+            slot,
+            run: run.run,
+            job: run.job,
+            chunk: run.chunk,
+            attempt: run.attempt,
+            memory,
+            cpus,
+            cpus_milli,
+            gpus,
+            lease_end,
+            gang,
+        });
+        self.on_started(slot, now, actions);
+    }
+
+    /// Takes the first chunk of the queue's entry at `index`, and returns its run.
+    pub(super) fn take_queued(&mut self, index: usize, run: u64, now: Instant) -> SlotRun {
+        let queued = self.queue.take(index, 1);
+        let job = self
+            .jobs
+            .at_mut(queued.job)
+            .expect("a job with chunks is known");
+        job.running += 1;
+        self.activity.has_started |= !job.shape.is_self_test();
+
+        SlotRun {
+            run,
+            job: queued.job,
+            chunk: queued.range.first,
+            attempt: queued.attempt,
+            origin: queued.origin,
             load: None,
             started_at: now,
             frozen: Duration::ZERO,
@@ -247,48 +271,34 @@ impl Worker {
             is_warned: false,
             signal_nonces: [None; 4],
             requested_save: None,
-            disturbance,
+            disturbance: (job.staging == StagingState::Failed).then_some(Disturbance::InputMissing),
             deadline: None,
             held_until: None,
             result: None,
             keyed: None,
-        };
-
-        let memory = need.is_memory_reserved.then_some(need.resources.memory);
-        let cpus_milli = need.resources.cpus_milli as u32;
-        let cpus = self.cpus.choose(run.run, cpus_milli);
-        let gpus = self.slots.gpus.positions(&devices);
-        let slot = self.slots.occupy(run, need, devices);
-        self.set_time_limit(slot, now);
-        if gang.as_ref().is_none_or(|gang| gang.rank == 0) {
-            self.expect_save(slot, job, now);
+            is_alone: false,
+            is_reset: false,
+            is_unsignaled: false,
         }
-        actions.push(Action::Start {
-            slot,
-            run: run.run,
-            job,
-            chunk: run.chunk,
-            attempt,
-            memory,
-            cpus,
-            cpus_milli,
-            gpus,
-            lease_end,
-            gang,
-        });
+    }
 
-        if self
-            .jobs
-            .at(job)
-            .is_some_and(|job| job.client_stdin.is_streamed())
-        {
+    /// Starts the time limit of a slot's new run, and announces the run.
+    pub(super) fn on_started(&mut self, slot: SlotIndex, now: Instant, actions: &mut Vec<Action>) {
+        let run = *self.slots.at(slot).expect("the slot has a run");
+        self.lease.drop_claim(run.job, run.chunk);
+        self.set_time_limit(slot, now);
+
+        let job = self.jobs.at(run.job).expect("a job with chunks is known");
+        let seed_peer = job.seed_peer;
+        if job.client_stdin.is_streamed() {
             // The leader opens the client's stream when it learns of the run.
             self.timers
                 .set_earlier(Timer::Heartbeat, now + self.settings.start_report_delay);
         }
         self.report_soon(now);
+
         if let Some(peer) = seed_peer {
-            self.send_seed_status(peer, job, StatusState::Running, actions);
+            self.send_seed_status(peer, run.job, StatusState::Running, actions);
         }
     }
 
@@ -503,6 +513,12 @@ impl Worker {
         }
     }
 
+    pub(super) fn on_unsignaled(&mut self, run: u64) {
+        if let Some((_, held)) = self.slots.find(run) {
+            held.is_unsignaled = true;
+        }
+    }
+
     pub(super) fn on_abandoned(&mut self, run: u64, now: Instant, actions: &mut Vec<Action>) {
         let is_selected = |held: &SlotRun| {
             let is_running = held.stop == StopReason::No && held.result.is_none();
@@ -535,6 +551,7 @@ impl Worker {
         let is_stopped = !matches!(held.stop, StopReason::No | StopReason::GangFinished);
         let has_run = !held.keyed.is_some_and(|keyed| keyed.mark.is_reused);
         let is_held = self.settings.holds_results
+            && !held.is_unsignaled
             && has_run
             && !is_stopped
             && job.seed_peer.is_none()
@@ -556,6 +573,11 @@ impl Worker {
         } else {
             Take::of_failed(job.keep)
         };
+
+        if !held.is_reset {
+            let job = held.job;
+            self.end_range(slot, job);
+        }
 
         // The time limit stays: it also bounds the reading of the run's files.
         self.timers.stop(Timer::Signal(slot));
@@ -586,20 +608,24 @@ impl Worker {
             .slots
             .find(run)
             .expect("a run is in its slot until its outputs are collected");
-        let ended_run = self.slots.release(slot);
+        let (ended_run, next) = match self.advance(slot, now) {
+            Some((ended_run, next)) => (ended_run, Some(next)),
+            None => {
+                self.cpus.release(run);
+                (self.slots.release(slot), None)
+            }
+        };
         let SlotRun {
             job,
             chunk,
             attempt,
             origin,
-            started_at,
             stop,
             disturbance,
             held_until,
             result,
             ..
         } = ended_run;
-        self.cpus.release(run);
         self.stop_timers(slot);
 
         let known = self.jobs.at_mut(job).expect("a job with chunks is known");
@@ -608,7 +634,7 @@ impl Worker {
         if known.seed_peer.is_none() && !known.shape.is_self_test() && !known.shape.has_members() {
             self.streaks
                 .on_ended(known.need.account, &ended_run, &self.slots, now);
-            if self.streaks.is_failing(known.need.account, job) {
+            if next.is_none() && self.streaks.is_failing(known.need.account, job) {
                 // No prefetched chunk takes over the run's resources.
                 known.holding -= 1;
             }
@@ -635,7 +661,7 @@ impl Worker {
                     .at_mut(job)
                     .expect("found above")
                     .pace
-                    .on_success(now.since(started_at));
+                    .on_success(slot_time(&ended_run, &result, now));
             }
             let ended = EndedChunk::new(attempt, origin, is_kept.then_some(run), result);
             self.end_chunk(
@@ -648,6 +674,9 @@ impl Worker {
             );
         }
 
+        if let Some(next) = next {
+            self.on_advanced(slot, next, now, actions);
+        }
         self.answer_kills(actions);
     }
 
@@ -697,6 +726,19 @@ impl Worker {
 /// True if fetching the job's files has finished, successfully or not.
 pub(super) fn is_ready(job: &WorkerJob) -> bool {
     matches!(job.staging, StagingState::Ready | StagingState::Failed)
+}
+
+/// The time for which a successful run shows that the next chunks will occupy their slots.
+fn slot_time(run: &SlotRun, result: &ChunkResult, now: Instant) -> Duration {
+    let measured = now.since(run.started_at);
+    if result.is_reused() {
+        measured.min(REUSE_TIME_MAX)
+    } else if run.is_reset {
+        // In a range, this worker learns late of starts and ends.
+        Duration::from_micros(result.duration_us)
+    } else {
+        measured
+    }
 }
 
 fn cause_of(disturbance: Disturbance) -> Cause {

@@ -30,6 +30,7 @@ mod memory;
 mod preemption;
 mod query;
 mod queue;
+mod range;
 mod registration;
 mod report;
 mod requested_saves;
@@ -48,20 +49,20 @@ use wire::machine_use::MachineUse;
 use wire::record::{DiskSpace, InputCounts};
 use wire::secret::AssignmentProof;
 use wire::{
-    ErrorCode, FixedPart, Instant, JobId, Kind, NodeId, PeerId, Role, ToWorker, WallTime,
-    WorkerStatus,
+    ChunkRange, ErrorCode, FixedPart, Instant, JobId, Kind, NodeId, PeerId, Role, ToWorker,
+    WallTime, WorkerStatus,
 };
 
 pub use capability_report::NeededEndpoint;
 pub use event::{
-    Action, DiskResource, DiskUsage, Disturbance, Event, HealthCheck, JobDetails, JobUser,
-    KeyedRun, OutputPart, Parcel, Refusal, RunEnd, SlotIndex, StartTrouble, StreamRequest, Take,
-    Usage,
+    Action, AppendedRun, DiskResource, DiskUsage, Disturbance, Event, HealthCheck, JobDetails,
+    JobUser, KeyedRun, OutputPart, Parcel, Refusal, RunEnd, SlotIndex, StartTrouble, StreamRequest,
+    Take, Usage,
 };
 pub use gpus::GpuSample;
 pub use settings::{
-    COLLECT_TIME_MAX, CoreConfig, DEFAULT_MEMORY, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_RANGES_MAX,
-    RESULT_HOLD, ServerAddress, UNCONFIRMED_MAX,
+    COLLECT_TIME_MAX, CoreConfig, DEFAULT_MEMORY, HELD_DURATION_MIN, JOBS_MAX, KILLS_MAX, LeftRun,
+    QUEUED_RANGES_MAX, RANGE_READ_INTERVAL, RESULT_HOLD, ServerAddress, UNCONFIRMED_MAX,
 };
 
 use assignment::Assignment;
@@ -73,6 +74,7 @@ use job::{StagingState, WorkerJobs};
 use lease::Lease;
 use query::Queries;
 use queue::Queue;
+use range::Ranges;
 use registration::LoadBalancers;
 use result::Results;
 use saves::Saves;
@@ -101,6 +103,8 @@ enum Timer {
     /// Sends SIGKILL to the run in this slot if it has not ended after SIGTERM, or stops the
     /// reading of its files.
     Deadline(SlotIndex),
+    /// Recalls the chunks that are appended to a long run.
+    Ranges,
     /// Releases results that were held back.
     Holds,
     /// Returns all chunks of a stopping worker, unless a program is left.
@@ -130,6 +134,7 @@ pub struct Worker {
     assignment: Assignment,
     jobs: WorkerJobs,
     queue: Queue,
+    ranges: Ranges,
     slots: Slots,
     cpus: CpuLoads,
     results: Results,
@@ -185,6 +190,7 @@ impl Worker {
             assignment: Assignment::default(),
             jobs: WorkerJobs::default(),
             queue: Queue::default(),
+            ranges: Ranges::default(),
             slots: Slots::new(&kind.total),
             cpus: CpuLoads::new(&settings.cpus),
             results: Results::default(),
@@ -260,6 +266,9 @@ impl Worker {
                 usage,
                 at,
             } => self.on_exited(run, end, usage, at, now, actions),
+            Event::SlotReset { run } => self.on_slot_reset(run),
+            Event::Recalled { slot, first } => self.on_recalled(slot, first),
+            Event::Unsignaled { run } => self.on_unsignaled(run),
             Event::Collected { run, is_kept } => self.on_collected(run, is_kept, now, actions),
             Event::CleanFailed { run, is_kept } => self.on_clean_failed(run, is_kept, now),
             Event::Uploaded {
@@ -299,6 +308,7 @@ impl Worker {
                 .disturb(by, |held| held.job == job && held.result.is_none()),
             Event::Tick { at } => self.on_tick(at, now, actions),
         }
+        self.execute_deferred(now, actions);
 
         if self.masters.leader() != leader {
             self.review_health(now);
@@ -367,6 +377,15 @@ impl Worker {
     /// Returns the number of ended chunks whose results are not yet confirmed.
     pub fn unconfirmed_count(&self) -> usize {
         self.results.len()
+    }
+
+    /// Returns the queued chunks, and a number that changes whenever chunks are added.
+    pub fn queued(&self) -> (u64, impl Iterator<Item = (JobId, ChunkRange)>) {
+        let entries = self.queue.entries();
+        (
+            self.queue.changes(),
+            entries.map(|queued| (queued.job, queued.range)),
+        )
     }
 
     /// True while the files of a job are being fetched.
@@ -464,6 +483,7 @@ impl Worker {
             _ if !role.is_some_and(|role| kind.senders().contains(&role)) => {
                 self.refuse_sender(from, kind, role, actions);
             }
+            _ if self.defer(from, frame, &message, actions) => {}
             ToWorker::WorkerRequest(request, body) => {
                 self.on_worker_request(from, &request, body, now, actions)
             }
@@ -543,12 +563,15 @@ impl Worker {
                 Timer::Signal(slot) => self.send_signal(slot, actions),
                 Timer::Deadline(slot) => self.on_deadline(slot, actions),
                 Timer::Holds => self.release_holds(now),
+                // `review_ranges` follows.
+                Timer::Ranges => {}
                 Timer::Return => self.return_all(actions),
                 Timer::Retry(slot) => self.on_retry_due(slot, at, now, actions),
                 Timer::Save(slot) => self.save_run(slot, at, now, actions),
             }
         }
 
+        self.review_ranges(now, actions);
         self.report_results_if_due(now, actions);
         self.request_lease_if_due(now, actions);
         self.send_credit_if_due(now, actions);

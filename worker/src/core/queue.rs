@@ -25,6 +25,18 @@ pub(super) struct Queued {
     pub(super) origin: Origin,
     /// Time of arrival.
     pub(super) since: Instant,
+    /// True if only one slot may start the chunks. See `range.rs`.
+    pub(super) is_appended: bool,
+}
+
+impl Queued {
+    /// Splits the entry into entries of one chunk.
+    pub(super) fn singles(&self) -> impl Iterator<Item = Self> {
+        self.range.chunks().map(|chunk| Self {
+            range: ChunkRange::one(chunk),
+            ..*self
+        })
+    }
 }
 
 /// The queued chunks, in order of arrival. The caller must ensure that no chunk is queued twice.
@@ -76,6 +88,7 @@ impl Queue {
         if let Some(last) = self.entries.back_mut()
             && (last.job, last.attempt, last.origin) == (queued.job, queued.attempt, queued.origin)
             && last.range.end() == u64::from(queued.range.first)
+            && !last.is_appended
         {
             last.range.count += queued.range.count;
             return;
@@ -159,6 +172,15 @@ impl Queue {
         }
     }
 
+    pub(super) fn mark_appended(&mut self, job: JobId, range: ChunkRange, is_appended: bool) {
+        self.rebuild(job, range, |part| {
+            Some(Queued {
+                is_appended,
+                ..part
+            })
+        });
+    }
+
     /// Replaces the parts of entries that lie in `range`.
     fn rebuild(
         &mut self,
@@ -200,6 +222,7 @@ mod tests {
             attempt,
             origin: Origin::default(),
             since: Instant(0),
+            is_appended: false,
         }
     }
 

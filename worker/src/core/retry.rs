@@ -75,6 +75,10 @@ impl Worker {
             .slots
             .find(run)
             .expect("a run is in its slot until it has ended");
+        let job = held.job;
+        self.end_range(slot, job);
+
+        let held = self.slots.at(slot).expect("found above");
         if held.stop != StopReason::No {
             return self.on_exited(
                 run,

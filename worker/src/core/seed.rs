@@ -69,6 +69,7 @@ impl Worker {
             attempt: 1,
             origin: Origin::default(),
             since: now,
+            is_appended: false,
         };
         self.accept(queued, None, now, actions);
     }

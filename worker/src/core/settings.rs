@@ -19,6 +19,8 @@ pub const JOBS_MAX: usize = 512;
 /// Maximum number of unanswered kills.
 pub const KILLS_MAX: usize = 1024;
 
+/// Interval at which the reports of a slot are read while it runs a range.
+pub const RANGE_READ_INTERVAL: Duration = Duration::from_millis(20);
 /// Minimum duration of a run whose result is held back.
 pub const HELD_DURATION_MIN: Duration = Duration::from_secs(1);
 /// Maximum time between SIGTERM and SIGKILL when the worker stops. Batch systems kill the worker

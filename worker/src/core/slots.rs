@@ -60,6 +60,12 @@ pub(super) struct SlotRun {
     pub(super) result: Option<ChunkResult>,
     /// The run's cache key, if its job is cached.
     pub(super) keyed: Option<KeyedRun>,
+    /// True if no further chunks are appended to the run.
+    pub(super) is_alone: bool,
+    /// See `Event::SlotReset`.
+    pub(super) is_reset: bool,
+    /// See `Event::Unsignaled`.
+    pub(super) is_unsignaled: bool,
 }
 
 /// The progress of a save that a client has requested. See `requested_saves.rs`.
@@ -233,6 +239,22 @@ impl Slots {
         };
         self.holds.insert(run.run, hold);
         slot as SlotIndex
+    }
+
+    /// Gives a slot and its resources to the next run, and returns the run that had them.
+    pub(super) fn replace(&mut self, slot: SlotIndex, next: SlotRun) -> SlotRun {
+        let ended = self.runs[slot as usize]
+            .replace(next)
+            .expect("the slot has a run");
+        let hold = self.holds.remove(&ended.run).expect("each run has a hold");
+        self.holds.insert(
+            next.run,
+            RunHold {
+                resident: None,
+                ..hold
+            },
+        );
+        ended
     }
 
     pub(super) fn release(&mut self, slot: SlotIndex) -> SlotRun {

@@ -42,10 +42,11 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    pub(crate) fn new(ourselves: LocalIdentity, list: StorageList) -> Self {
+    /// See `ReplicaClients::in_lane`.
+    pub(crate) fn new(ourselves: LocalIdentity, list: StorageList, lane: u64) -> Self {
         Self {
             list,
-            replicas: ReplicaClients::new(ourselves),
+            replicas: ReplicaClients::new(ourselves).in_lane(lane),
         }
     }
 

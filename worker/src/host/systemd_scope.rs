@@ -15,18 +15,10 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::geteuid;
 use wire::NodeId;
 
+use super::launcher::is_in_batch_job;
 use super::missing_capabilities::is_in_container;
 use super::subprocess;
 
-/// Slurm, PBS, LSF, Grid Engine, HTCondor and Ziggurat set one of these in their jobs.
-const BATCH_VARIABLES: [&str; 6] = [
-    "SLURM_JOB_ID",
-    "PBS_JOBID",
-    "LSB_JOBID",
-    "SGE_TASK_ID",
-    "_CONDOR_SLOT",
-    "ZG_JOB_ID",
-];
 /// The cgroup files that begin with `max` unless the cgroup has a limit.
 const LIMITS: [&str; 3] = ["memory.max", "memory.high", "cpu.max"];
 
@@ -45,19 +37,6 @@ pub(crate) fn may_leave_group() -> bool {
         fs::read_to_string(directory.join(name)).is_ok_and(|limit| !limit.starts_with("max"))
     });
     !is_in_batch_job() && !has_limit && !is_in_container()
-}
-
-/// True unless the process that started this worker guarantees that a stop signals only the worker.
-/// A batch job may have inherited that guarantee from an allocator.
-pub(crate) fn may_signal_all() -> bool {
-    let is_promised = std::env::var_os("ZG_KILL_MODE").is_some_and(|mode| mode == "mixed");
-    !is_promised || is_in_batch_job()
-}
-
-fn is_in_batch_job() -> bool {
-    BATCH_VARIABLES
-        .iter()
-        .any(|name| std::env::var_os(name).is_some())
 }
 
 /// The path of this process's cgroup, if the machine has only cgroup v2.

@@ -28,6 +28,8 @@ use wire::record::InputCounts;
 use wire::workspace::LayerReads;
 use wire::{FileId, JobId};
 
+use crate::host::thread_pool::ThreadPool;
+
 use super::fetcher::{CachePin, FetchedBytes, FetcherHandle, FileCache, InputError, StoredReader};
 use super::inodes::InodeTable;
 use super::input::Content;
@@ -37,7 +39,6 @@ use super::machine::MachineInodes;
 use super::policy::{FileFacts, IdleFiles, OpenCounts, OpenMode};
 use super::trace::Traces;
 use super::waiting::WaitingRequests;
-use crate::core::Disturbance;
 
 pub(super) use read::ReadRequest;
 use read_pins::ReadPins;
@@ -82,6 +83,15 @@ pub enum Missed {
     Job(JobId),
 }
 
+/// A failed read, or the discovery that a file was wrong.
+#[derive(Clone, Debug)]
+pub struct Miss {
+    pub who: Missed,
+    /// When it happened, in microseconds of `CLOCK_BOOTTIME`.
+    pub at: u64,
+    pub error: InputError,
+}
+
 /// The state of the mounted file system. It outlives the connection to the kernel, which may be
 /// replaced.
 pub(super) struct FileServer<K: Kernel> {
@@ -94,9 +104,10 @@ pub(super) struct FileServer<K: Kernel> {
     fetcher: FetcherHandle,
     /// Time limit of a read.
     read_timeout: Duration,
-    /// Processes and jobs that missed an input or may have read wrong data. Bounded by the current
-    /// runs and jobs.
-    pub(super) missed: Mutex<BTreeMap<Missed, InputError>>,
+    /// The misses since the last turn of the worker's loop, oldest first.
+    pub(super) missed: Mutex<Vec<Miss>>,
+    /// The threads that read the worker's own directories.
+    machine_readers: ThreadPool,
     waiting: WaitingRequests,
     /// The number of evictions when the idle files were last closed.
     evictions: AtomicU64,
@@ -173,6 +184,7 @@ impl<K: Kernel> FileServer<K> {
             fetcher,
             read_timeout,
             missed: Mutex::default(),
+            machine_readers: ThreadPool::new("machine"),
             waiting: WaitingRequests::default(),
             evictions: AtomicU64::new(0),
             listing: Mutex::default(),
@@ -215,14 +227,12 @@ impl<K: Kernel> FileServer<K> {
         self.note_missed(affected, &error);
     }
 
-    /// Keeps the most severe error of each process or job.
     fn note_missed(&self, affected: impl IntoIterator<Item = Missed>, error: &InputError) {
         let mut missed = self.missed.lock();
+        let at = sandbox::boot_time_us();
         for who in affected {
-            let known = missed.entry(who).or_insert_with(|| error.clone());
-            if known.kind == Disturbance::Temporary || known.kind < error.kind {
-                known.clone_from(error);
-            }
+            let error = error.clone();
+            missed.push(Miss { who, at, error });
         }
     }
 
@@ -320,10 +330,10 @@ impl<K: Kernel> FileServer<K> {
             if open_file.is_changed.swap(true, Ordering::Relaxed) {
                 return;
             }
-            for job in jobs {
-                missed.entry(job).or_insert_with(|| {
-                    InputError::temporary(format_args!("file {file} was changed"))
-                });
+            let at = sandbox::boot_time_us();
+            for who in jobs {
+                let error = InputError::temporary(format_args!("file {file} was changed"));
+                missed.push(Miss { who, at, error });
             }
         }
         tracing::error!(%file, "an input was changed while it was open: chunks that read it run again");

@@ -10,13 +10,13 @@
 //! A worker that is not root mounts in namespaces (`namespace.rs`). Only its own programs can wait
 //! for that mount, so it needs no watchdog.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 
 use content::workspace::Workspace;
-use fetcher::{FetcherHandle, FileCache, InputError};
+use fetcher::{FetcherHandle, FileCache};
 use node::channel::{self, Orders};
 use parking_lot::Mutex;
 use sandbox::NamespaceFiles;
@@ -46,7 +46,7 @@ mod workspace;
 
 use crate::plan::job::WorkspacePlace;
 use files::FileServer;
-pub use files::Missed;
+pub use files::{Miss, Missed};
 use inodes::InodeTable;
 pub use inodes::{BaseWithdrawn, HOLLOW_NAME};
 pub use input::{Content, InputTree, LayerRole};
@@ -129,7 +129,7 @@ impl Mount {
 
     /// Returns the processes and jobs that could not read an input, or may have read wrong data,
     /// since the last call. Each is recorded before its program receives the error.
-    pub fn take_missed(&self) -> BTreeMap<Missed, InputError> {
+    pub fn take_missed(&self) -> Vec<Miss> {
         std::mem::take(&mut self.server.missed.lock())
     }
 

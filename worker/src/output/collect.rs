@@ -10,14 +10,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use node::remove::metadata;
-use sandbox::outcome::SlotContents;
+use sandbox::outcome::SHORT_STREAM_SIZE_MAX;
 use sandbox::{PackOrder, PackScope};
 
 use super::outbox::{Piece, RunOutputs};
 use crate::core::Take;
 use crate::host::directory::Directory;
 use crate::run::current_run::CurrentRun;
-use crate::run::slot::READ_SIZE_MAX;
 
 /// Memory limit for small unconfirmed outputs, in bytes. Further outputs stay on disk.
 pub(crate) const OUTBOX_MEMORY_MAX: usize = 64 << 20;
@@ -29,6 +28,15 @@ pub(crate) struct OutputLimits {
     pub(crate) size_max: u64,
     /// Minimum free disk space, in bytes. Below it, no pack grows.
     pub(crate) free_bytes_min: u64,
+}
+
+impl OutputLimits {
+    /// The limits that remain for the files of a slot's run, beside its standard output and error.
+    pub(crate) fn beside_streams(self, slot: &Path) -> Self {
+        let (stdout, stderr) = stream_lengths(slot);
+        let size_max = self.size_max.saturating_sub(stdout + stderr);
+        Self { size_max, ..self }
+    }
 }
 
 /// Selects what the packer takes from a slot. Returns `None` if there is nothing to take.
@@ -43,22 +51,19 @@ pub(crate) fn scope_of(current: &CurrentRun, take: Take) -> Option<PackScope> {
         Take::Everything => PackScope::Results,
     };
 
-    let outputs = &current.packing.outputs;
-    let has_patterns = scope != PackScope::ErrorFile && !outputs.patterns.is_empty();
-    let has_checks = !outputs.shared_inputs.is_empty();
-    (current.contents == SlotContents::Outputs || has_patterns || has_checks).then_some(scope)
+    scope
+        .needs_pack(current.contents, &current.packing.outputs)
+        .then_some(scope)
 }
 
 /// The command that packs the files of a run, under the number of the run or of a save.
 pub(crate) fn pack_order(
-    slot: &Path,
     current: &CurrentRun,
     number: u64,
     scope: PackScope,
     directory: &Directory,
     limits: OutputLimits,
 ) -> PackOrder {
-    let (stdout, stderr) = stream_lengths(slot);
     PackOrder {
         number,
         user: current.packing.user.clone(),
@@ -67,7 +72,7 @@ pub(crate) fn pack_order(
         outputs: current.packing.outputs.clone(),
         pack: directory.outbox(number, "pack"),
         links: directory.outbox(number, "links"),
-        size_max: limits.size_max.saturating_sub(stdout + stderr),
+        size_max: limits.size_max,
         free_bytes_min: limits.free_bytes_min,
         may_send: false,
     }
@@ -77,7 +82,7 @@ pub(crate) fn pack_order(
 /// memory.
 pub(crate) fn collect_streams(
     slot: &Path,
-    current: &CurrentRun,
+    current: &mut CurrentRun,
     read_size_max: u64,
     directory: &Directory,
 ) -> RunOutputs {
@@ -93,6 +98,12 @@ pub(crate) fn collect_streams(
         .extend(reasons.into_iter().find_map(Option::clone));
     if current.not_started.is_some() {
         // The spool files still belong to the previous run.
+        return outputs;
+    }
+
+    if let Some(collected) = current.collected.take() {
+        outputs.stdout = Piece::Bytes(collected.stdout);
+        outputs.stderr = Piece::Bytes(collected.stderr);
         return outputs;
     }
 
@@ -154,7 +165,7 @@ pub(crate) fn stream_in_slot(slot: &Path, name: &str, length: u64) -> Piece {
     }
 }
 
-/// Reads the first `READ_SIZE_MAX` bytes of a file.
+/// Reads the first `SHORT_STREAM_SIZE_MAX` bytes of a file.
 fn read_head(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
@@ -162,7 +173,7 @@ fn read_head(path: &Path) -> io::Result<Vec<u8>> {
         .read(true)
         .custom_flags(flags)
         .open(path)?
-        .take(READ_SIZE_MAX)
+        .take(SHORT_STREAM_SIZE_MAX)
         .read_to_end(&mut bytes)?;
     Ok(bytes)
 }

@@ -7,6 +7,7 @@ use std::{io, thread};
 
 use node::channel::Outbox;
 use node::remove::remove_tree;
+use sandbox::outcome::SHORT_STREAM_SIZE_MAX;
 use sandbox::{PackOrder, SlotLink, SlotSettings, WORKER_EXECUTABLE};
 use wire::{SandboxLevel, WallTime};
 
@@ -17,7 +18,6 @@ use crate::core::{COLLECT_TIME_MAX, LeftRun};
 use crate::host::directory::Directory;
 use crate::run::current_run::CurrentRun;
 use crate::run::record;
-use crate::run::slot::READ_SIZE_MAX;
 
 /// Returns the runs that the earlier process of this worker left, which are numbered from 1. For
 /// each of them, a thread sends the outputs to `done`. All slots of that process are deleted.
@@ -55,9 +55,9 @@ pub(crate) fn collect_left(
         let directory = directory.clone();
         let done = done.clone();
         thread::Builder::new().name("left".into()).spawn(move || {
-            if let Some((current, _)) = recorded {
+            if let Some((mut current, _)) = recorded {
                 // An error means that the worker is stopping.
-                let _ = done.send(collect(&slot, &current, &directory, limits));
+                let _ = done.send(collect(&slot, &mut current, &directory, limits));
             }
             if let Err(error) = remove_tree(&slot) {
                 tracing::warn!(slot = %slot.display(), %error, "cannot delete a slot of the earlier process");
@@ -69,16 +69,22 @@ pub(crate) fn collect_left(
 
 fn collect(
     slot: &Path,
-    current: &CurrentRun,
+    current: &mut CurrentRun,
     directory: &Directory,
     limits: OutputLimits,
 ) -> RunOutputs {
     let scope = scope_of(current, current.take.expect("the run has ended"));
     let packed = scope.map(|scope| {
-        let order = pack_order(slot, current, current.run.id, scope, directory, limits);
+        let order = pack_order(
+            current,
+            current.run.id,
+            scope,
+            directory,
+            limits.beside_streams(slot),
+        );
         pack(slot, order)
     });
-    let mut outputs = collect_streams(slot, current, READ_SIZE_MAX, directory);
+    let mut outputs = collect_streams(slot, current, SHORT_STREAM_SIZE_MAX, directory);
     match packed {
         None => {}
         Some(Ok(())) => {

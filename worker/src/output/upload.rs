@@ -1,8 +1,4 @@
-//! Uploads the outputs of runs on a helper thread. Outputs of one job that are ready at the same
-//! time share a file.
-//!
-//! Each file costs the storage node an fsync, however small it is. So while the chunks of a job
-//! end in quick succession, their outputs are gathered for a moment first.
+//! Uploads the outputs of runs on a helper thread. The outputs of a batch share a file.
 //!
 //! A file with results also enters the cache before it is reported, so that a later job does not
 //! fetch it.
@@ -16,34 +12,27 @@ use std::error::Error;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::{fs, io, thread};
+use std::{fs, thread};
 
 use content::reads::{Read, ReadRecord};
-use content::{LocalIdentity, Outline, PutError, ReplicaAddress, Source, SourcePart};
+use content::{Outline, PutError, ReplicaAddress, Source, SourcePart};
 use node::Clock;
-use node::channel::{self, Outbox, RecvTimeoutError};
+use node::channel::{Outbox, Receiver, RecvTimeoutError};
 use node::disk::free_bytes;
 use wire::record::StoredFile;
 use wire::result::{Bundle, ContentsFile};
-use wire::{Duration, ErrorCode, FileClass, FileId, Hash, Instant, JobId};
+use wire::{Duration, ErrorCode, FileClass, FileId, Hash, Instant};
 
 use super::outbox::{PackedOutputs, RunOutputs};
 use crate::core::Parcel;
-use crate::host::storage::{Connections, StorageList};
+use crate::host::storage::Connections;
 use crate::run::last_save::LastSave;
 use crate::stage::cache::Cache;
 
-/// Maximum number of runs that are queued for the uploader. The shell keeps the rest.
-const ORDERS_MAX: usize = 1024;
 /// No more chunks are added to a file once it has this size, in bytes. The chunks of a file end
 /// together, so with larger files the next stage of a pipeline would get bursts of chunks whose
 /// inputs are all on one worker.
-const FILE_SIZE_MIN: u64 = 4 << 20;
-/// Longest time from one upload of a job's small outputs to the next, while more of them arrive.
-const GATHER_TIME_MAX: Duration = Duration::from_millis(50);
-/// The gather time is also at most the time since the first upload divided by this number, so that
-/// a job with few chunks hardly waits.
-const GATHER_SHARE: u32 = 4;
+pub(super) const FILE_SIZE_MIN: u64 = 4 << 20;
 /// Time without progress after which an upload is restarted, if there is only one storage node.
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Like `PUT_TIMEOUT`, if there are other storage nodes to try.
@@ -96,22 +85,10 @@ impl Uploaded {
     }
 }
 
-/// Consecutive uploads for one job.
-#[derive(Clone, Copy)]
-struct UploadSeries {
-    job: JobId,
-    first_at: Instant,
-    last_at: Instant,
-}
-
-impl UploadSeries {
-    fn next_at(self) -> Instant {
-        self.last_at + (self.last_at.since(self.first_at) / GATHER_SHARE).min(GATHER_TIME_MAX)
-    }
-}
+/// Outputs of one job.
+pub(super) type Batch = Vec<Arc<RunOutputs>>;
 
 pub(crate) struct Uploader {
-    series: Option<UploadSeries>,
     connections: Connections,
     output_size_max: u64,
     disk: OutboxDisk,
@@ -151,97 +128,47 @@ impl OutboxDisk {
 }
 
 impl Uploader {
-    pub(crate) fn start(
-        ourselves: LocalIdentity,
-        storage: StorageList,
+    pub(super) fn new(
+        connections: Connections,
         output_size_max: u64,
         disk: OutboxDisk,
         cache: Arc<Cache>,
         done: Outbox<Uploaded>,
-    ) -> io::Result<channel::Orders<Arc<RunOutputs>>> {
-        let (orders, waiting) = channel::to_helper::<Arc<RunOutputs>>(ORDERS_MAX);
-        thread::Builder::new()
-            .name("uploader".into())
-            .spawn(move || {
-                let connections = Connections::new(ourselves, storage);
-                let slow = BTreeMap::new();
-                let postponed = Vec::new();
-                let clock = Clock::new();
-                let retry_at = Instant::default();
-                let mut uploader = Self {
-                    series: None,
-                    connections,
-                    output_size_max,
-                    disk,
-                    cache,
-                    clock,
-                    slow,
-                    postponed,
-                    retry_at,
-                    is_out_of_space: false,
-                    done,
-                };
-
-                while let Ok(first) = uploader.next_outputs(&waiting) {
-                    let mut jobs: BTreeMap<JobId, Vec<Arc<RunOutputs>>> = BTreeMap::new();
-                    for outputs in uploader.gather(first, &waiting) {
-                        jobs.entry(outputs.run.job.id).or_default().push(outputs);
-                    }
-                    let stored = jobs
-                        .into_values()
-                        .try_for_each(|of_job| uploader.store(&of_job));
-                    if stored.and_then(|()| uploader.retry()).is_err() {
-                        return;
-                    }
-                }
-            })?;
-        Ok(orders)
+    ) -> Self {
+        Self {
+            connections,
+            output_size_max,
+            disk,
+            cache,
+            clock: Clock::new(),
+            slow: BTreeMap::new(),
+            postponed: Vec::new(),
+            retry_at: Instant::default(),
+            is_out_of_space: false,
+            done,
+        }
     }
 
-    /// Waits for outputs, or until the next retry is due.
-    fn next_outputs(
-        &self,
-        waiting: &channel::Receiver<Arc<RunOutputs>>,
-    ) -> Result<Option<Arc<RunOutputs>>, WorkerStopping> {
-        if self.postponed.is_empty() {
-            return waiting.recv().map(Some).map_err(|_| WorkerStopping);
+    /// Stores batches until the worker stops. `on_stored` follows each, and returns false to stop.
+    pub(super) fn run(mut self, batches: &Receiver<Batch>, on_stored: impl Fn() -> bool) {
+        while let Ok(batch) = self.next_batch(batches) {
+            let is_going = batch.is_none_or(|batch| self.store(&batch).is_ok() && on_stored());
+            if !is_going || self.retry().is_err() {
+                return;
+            }
         }
-        match waiting.recv_timeout(self.retry_at.since(self.clock.now())) {
-            Ok(outputs) => Ok(Some(outputs)),
+    }
+
+    /// Waits for a batch, or until the next retry is due.
+    fn next_batch(&self, batches: &Receiver<Batch>) -> Result<Option<Batch>, WorkerStopping> {
+        if self.postponed.is_empty() {
+            return batches.recv().map(Some).map_err(|_| WorkerStopping);
+        }
+        match batches.recv_timeout(self.retry_at.since(self.clock.now())) {
+            Ok(batch) => Ok(Some(batch)),
             Err(RecvTimeoutError::Timeout) => Ok(None),
             Err(RecvTimeoutError::Disconnected) => Err(WorkerStopping),
         }
-    }
-
-    /// Returns `first` and the outputs that follow it until the next upload is due.
-    fn gather(
-        &mut self,
-        first: Option<Arc<RunOutputs>>,
-        waiting: &channel::Receiver<Arc<RunOutputs>>,
-    ) -> Vec<Arc<RunOutputs>> {
-        let mut gathered = Vec::from_iter(first);
-        let mut size: u64 = 0;
-        while let Some((series, last)) = self.series.zip(gathered.last()) {
-            size = size.saturating_add(last.size());
-            let may_wait = last.run.job.id == series.job && size < FILE_SIZE_MIN;
-            let now = self.clock.now();
-            if !may_wait || now >= series.next_at() {
-                break;
-            }
-            gathered.extend(waiting.recv_timeout(series.next_at().since(now)));
-        }
-        gathered.extend(waiting.try_iter().take(ORDERS_MAX));
-
-        if let Some(job) = gathered.last().map(|last| last.run.job.id) {
-            let last_at = self.clock.now();
-            let series = self.series.filter(|series| series.job == job);
-            self.series = Some(UploadSeries {
-                job,
-                first_at: series.map_or(last_at, |series| series.first_at),
-                last_at,
-            });
-        }
-        gathered
     }
 
     /// Retries outputs that storage had no disk space for.

@@ -7,6 +7,7 @@ use job::{TemplateNames, WriteOrder};
 use sandbox::SLOT;
 use wire::SandboxLevel;
 use wire::job::{InputRole, JobSpec, LayerKind};
+use wire::stream::ClientStdin;
 use wire::workspace::JobWorkspace;
 
 use super::copy_paths::moves_files;
@@ -104,6 +105,9 @@ pub(crate) struct JobPlan {
     pub(crate) writes_inputs: bool,
     /// True if each chunk has inputs of its own.
     pub(crate) has_chunk_inputs: bool,
+    /// True if chunks differ only in their commands, and need nothing of the worker while they run.
+    /// A slot can then run a range of them.
+    pub(crate) allows_ranges: bool,
     /// True if runs read the worker's own directories through the mount, which records their reads.
     pub(crate) traces_machine: bool,
     /// True if programs see only their image and the project directory: no files of the worker, and
@@ -169,6 +173,7 @@ impl JobPlan {
             .filter(|_| has_sandbox && !moves_files);
 
         let workspace = project.workspace.as_ref().filter(|_| is_mounted);
+        let has_chunk_inputs = has_chunk_inputs(spec, moves_files, is_mounted);
         Self {
             isolation,
             moves_files,
@@ -178,7 +183,10 @@ impl JobPlan {
             lacks_mount: project.needs_mount(has_image) && !shows_original_paths
                 || live_files.are_mounted() && !can_be_live,
             writes_inputs: job.has_files() && !reaches_mount,
-            has_chunk_inputs: has_chunk_inputs(spec, moves_files, is_mounted),
+            has_chunk_inputs,
+            allows_ranges: !has_chunk_inputs
+                && !stages_each_run(job)
+                && spec.inputs.client_stdin == ClientStdin::Unused,
             traces_machine: spec.cache.is_some() && !job.is_foreign && is_whole,
             is_project_only: has_image,
             project_place,
@@ -265,6 +273,17 @@ fn has_chunk_inputs(spec: &JobSpec, moves_files: bool, is_mounted: bool) -> bool
         || WriteOrder::of(spec).is_some()
         || results.any(|result| job::result_input::varies(result, &TemplateNames::of(spec)))
         || inputs.any(|it| it.to.is_some() || !has_all_rows)
+}
+
+/// True if each run needs something fetched or looked up, even without inputs of its own.
+pub(crate) fn stages_each_run(job: &JobDetails) -> bool {
+    let spec = &job.spec;
+    let mut secrets = job::secret::needed_secrets(&spec.command);
+    let has_checkpoints = spec.outputs.checkpoint_ms.is_some();
+    job.additions.service.is_some()
+        || spec.cache.is_some()
+        || has_checkpoints
+        || secrets.next().is_some()
 }
 
 fn shows_inputs(job: &JobDetails) -> bool {

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-use sandbox::{Checkpoint, Limits, NulByte, Outputs, StartProgram, WorkingDirectory};
+use sandbox::{Checkpoint, Limits, NextRun, NulByte, Outputs, StartProgram, WorkingDirectory};
 use wire::stream::SessionCommand;
 
 use super::command::Command;
@@ -82,6 +82,21 @@ impl RunPlan {
             may_pack_in_slot,
         })
     }
+}
+
+/// Plans a run that follows another one of its job in a range. See `JobPlan::allows_ranges`.
+pub(crate) fn next_run(planner: &Planner<'_>) -> Result<NextRun, PlanError> {
+    let mut start = StartProgram {
+        run: planner.chunk.id,
+        variables: variables(planner),
+        streams: streams(planner),
+        ..StartProgram::default()
+    };
+    live::wrap_program(planner, Command::new(planner)).set_in(&mut start);
+    start.check()?;
+
+    let patterns = planner.chunk.output_patterns();
+    Ok(NextRun { start, patterns })
 }
 
 /// The part of a command that a run shares with its sessions.

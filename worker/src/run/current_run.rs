@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use image::{Engine, Port};
 use sandbox::outcome::SlotContents;
-use sandbox::{Credentials, Outputs, RunInputs};
+use sandbox::{Collected, Credentials, Outputs, RunInputs};
 use wire::record::RunTotals;
 
 use super::last_save::LastSave;
@@ -36,6 +36,10 @@ pub(crate) struct CurrentRun {
     pub(crate) take: Option<Take>,
     /// What the program has left in its slot. Set once it has ended.
     pub(crate) contents: SlotContents,
+    /// The outputs, if the slot process has collected them by itself.
+    pub(crate) collected: Option<Collected>,
+    /// True if the slot process has received SIGCONT during the run.
+    pub(crate) is_continued: bool,
     /// True once the run was sent SIGTERM or SIGKILL.
     pub(crate) is_ending: bool,
     /// The container image that the program runs in.
@@ -82,6 +86,8 @@ impl CurrentRun {
             packing: Packing::default(),
             take: None,
             contents: SlotContents::default(),
+            collected: None,
+            is_continued: false,
             is_ending: false,
             image: None,
             port: None,

@@ -1,7 +1,9 @@
 //! One slot: its process, its current run, and the directories that its runs use one after another.
 
 mod inputs;
+mod range;
 
+use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::PathBuf;
@@ -10,10 +12,12 @@ use std::{fs, io};
 use image::{Engine, Port};
 use node::remove::{metadata, remove_tree};
 use rustix::process::geteuid;
+use sandbox::outcome::SHORT_STREAM_SIZE_MAX;
 use sandbox::{COPIED_DIRECTORIES, Group, SLOT_DIRECTORIES, STAMPS, SlotLink, slot_directory_mode};
 use wire::{Hash, Instant, JobId, NodeId, WallTime};
 
 use self::inputs::SlotInputs;
+use self::range::Appended;
 use super::current_run::CurrentRun;
 use super::record::RunRecord;
 use super::{crun, docker};
@@ -21,11 +25,9 @@ use crate::core::SlotIndex;
 use crate::host::directory::{Held, held_by_tree, make_empty_now, overlay_of, restore_mode};
 use crate::host::gpus::Gpus;
 use crate::host::sweep::Sweeper;
+use crate::mount::Miss;
 use crate::plan::container::CONTAINER;
 use crate::plan::slot::SlotPlace;
-
-/// Standard output and error up to this size are kept in memory until they are confirmed, in bytes.
-pub(crate) const READ_SIZE_MAX: u64 = 16 * 1024;
 
 /// The port of a reserved container cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -45,6 +47,10 @@ pub(crate) struct Slot {
     /// The job for which `path` was chosen. See `rename_for`.
     pub(super) named_for: Option<JobId>,
     pub(crate) current: Option<CurrentRun>,
+    /// The runs that follow `current` in its range.
+    pub(crate) appended: VecDeque<Appended>,
+    /// The failed reads that may have affected runs which have not been reported yet.
+    pub(crate) misses: Vec<Miss>,
     /// True if the slot's directories are ready for the next program.
     pub(crate) is_clean: bool,
     /// True if `/zg` has nothing of an earlier run, so that cleaning can leave it alone.
@@ -84,6 +90,8 @@ impl Slot {
             path,
             named_for: None,
             current: None,
+            appended: VecDeque::new(),
+            misses: Vec::new(),
             is_clean: false,
             is_reset: false,
             account: None,
@@ -150,6 +158,7 @@ impl Slot {
         let Some(current) = self
             .current
             .as_mut()
+            .filter(|_| self.appended.is_empty())
             .filter(|current| current.has_started && !current.is_recorded)
             // In a gang, only member 0 has files.
             .filter(|current| current.run.rank() == 0)
@@ -321,7 +330,9 @@ impl Slot {
             let path = spool.join(name);
             // Remove special files, which would make the next run fail or hang. Remove large files
             // too, because the slot may stay unused for a long time.
-            if metadata(&path)?.is_some_and(|file| !file.is_file() || file.len() > READ_SIZE_MAX) {
+            if metadata(&path)?
+                .is_some_and(|file| !file.is_file() || file.len() > SHORT_STREAM_SIZE_MAX)
+            {
                 sweeper.discard(&path)?;
             }
         }

@@ -173,14 +173,23 @@ impl SlotPool {
         self.at(index).current.as_mut().expect("the slot has a run")
     }
 
-    /// Returns the run of the slot process with this process id.
-    pub(crate) fn run_of(&mut self, slot_process: u32) -> Option<&mut CurrentRun> {
+    /// Returns the slot whose process has this id.
+    pub(crate) fn with_process(&mut self, slot_process: u32) -> Option<&mut Slot> {
         let is_its = |slot: &&mut Slot| {
             slot.link
                 .as_ref()
                 .is_some_and(|link| link.pid() == slot_process)
         };
-        self.slots.values_mut().find(is_its)?.current.as_mut()
+        self.slots.values_mut().find(is_its)
+    }
+
+    /// The slots that have misses and no range.
+    pub(crate) fn with_misses(&self) -> Vec<SlotIndex> {
+        let slots = self
+            .slots
+            .iter()
+            .filter(|(_, slot)| !slot.misses.is_empty() && !slot.has_range());
+        slots.map(|(index, _)| *index).collect()
     }
 
     /// The runs that use this job's workspace.
@@ -251,12 +260,10 @@ impl SlotPool {
             .map(|(index, _)| *index)
     }
 
-    /// True while this run's program runs in the slot.
+    /// True while this run's program runs in the slot, and no other can follow it unnoticed.
     pub(crate) fn is_running(&self, index: SlotIndex, run: u64) -> bool {
-        let current = self
-            .slots
-            .get(&index)
-            .and_then(|slot| slot.current.as_ref());
+        let slot = self.slots.get(&index).filter(|slot| !slot.has_range());
+        let current = slot.and_then(|slot| slot.current.as_ref());
         current.is_some_and(|current| current.run.id == run && current.has_started)
     }
 
@@ -317,10 +324,10 @@ impl SlotPool {
     pub(crate) fn measure(&mut self, now: Instant) -> BTreeMap<u64, RunLoad> {
         let mut loads = BTreeMap::new();
         for slot in self.slots.values_mut() {
-            let current = slot
-                .current
-                .as_mut()
-                .filter(|current| current.has_started && !current.run.plan.has_engine());
+            let is_alone = !slot.has_range();
+            let current = slot.current.as_mut().filter(|current| {
+                is_alone && current.has_started && !current.run.plan.has_engine()
+            });
             let group = current.as_ref().and(slot.group.as_ref());
             let read = group.and_then(Group::cpu_time_used).map(|used| (used, now));
             let before = std::mem::replace(&mut slot.cpu_time_read, read);
@@ -371,7 +378,7 @@ impl SlotPool {
     pub(crate) fn held_by_runs(&self) -> BTreeMap<u64, Held> {
         let mut held = BTreeMap::new();
         let mut large = Vec::new();
-        for slot in self.slots.values() {
+        for slot in self.slots.values().filter(|slot| !slot.has_range()) {
             let Some(current) = slot.current.as_ref().filter(|it| it.take.is_none()) else {
                 continue;
             };
@@ -477,13 +484,10 @@ impl SlotPool {
             let _gate = self.gate.lock();
             SlotLink::spawn(Path::new(WORKER_EXECUTABLE), settings)?
         };
-        // Closing the socket of the previous process has removed it from the epoll set.
-        epoll::add(
-            &self.epoll,
-            &link,
-            epoll::EventData::new_u64(index.into()),
-            epoll::EventFlags::IN,
-        )?;
+        // Closing the sockets of the previous process has removed them from the epoll set.
+        let data = epoll::EventData::new_u64(index.into());
+        epoll::add(&self.epoll, &link, data, epoll::EventFlags::empty())?;
+        epoll::add(&self.epoll, link.wakeups(), data, epoll::EventFlags::IN)?;
         self.at(index).link = Some(link);
         Ok(())
     }
@@ -542,8 +546,12 @@ impl SlotPool {
 
     /// Updates the epoll entry of a link, so that it reports writability only while commands are
     /// queued.
-    fn update_epoll(&self, index: SlotIndex) -> io::Result<()> {
-        let Some(link) = &self.slots[&index].link else {
+    pub(crate) fn update_epoll(&self, index: SlotIndex) -> io::Result<()> {
+        let Some(link) = self.slots[&index]
+            .link
+            .as_ref()
+            .filter(|link| !link.is_dying())
+        else {
             return Ok(());
         };
         let write = if link.wants_write() {
@@ -552,16 +560,20 @@ impl SlotPool {
             epoll::EventFlags::empty()
         };
         let data = epoll::EventData::new_u64(index.into());
-        Ok(epoll::modify(
-            &self.epoll,
-            link,
-            data,
-            epoll::EventFlags::IN | write,
-        )?)
+        Ok(epoll::modify(&self.epoll, link, data, write)?)
     }
 
-    /// Returns all slot events since the last call.
-    pub(crate) fn take_events(&mut self) -> io::Result<Vec<(SlotIndex, SlotEvent)>> {
+    /// True if a slot may have reports for which it has not woken this worker.
+    pub(crate) fn has_ranges(&self) -> bool {
+        self.slots.values().any(Slot::has_range)
+    }
+
+    /// Returns the events of the slots that have woken this worker. With `reads_ranges`, it adds
+    /// those of the slots that run a range.
+    pub(crate) fn take_events(
+        &mut self,
+        reads_ranges: bool,
+    ) -> io::Result<Vec<(SlotIndex, SlotEvent)>> {
         let mut ready = Vec::with_capacity(READY_MAX);
         match epoll::wait(
             &self.epoll,
@@ -572,12 +584,26 @@ impl SlotPool {
             Err(errno) => return Err(errno.into()),
         }
 
-        let mut events = Vec::new();
+        let mut due = BTreeMap::new();
+        for (index, slot) in self.slots.iter().filter(|_| reads_ranges) {
+            due.extend(
+                slot.has_range()
+                    .then_some((*index, epoll::EventFlags::empty())),
+            );
+        }
         for epoll::Event { flags, data } in ready {
-            let index = data.u64() as SlotIndex;
+            *due.entry(data.u64() as SlotIndex).or_insert(flags) |= flags;
+        }
+
+        let mut events = Vec::new();
+        for (index, flags) in due {
             let Some(slot) = self.slots.get_mut(&index) else {
                 continue;
             };
+            if flags.contains(epoll::EventFlags::IN) {
+                slot.link.iter().for_each(SlotLink::clear_wakeups);
+            }
+
             while let Some(event) = slot.link.as_mut().and_then(SlotLink::try_recv) {
                 match &event {
                     SlotEvent::Reported(_) => slot.deaths = 0,
@@ -604,6 +630,7 @@ impl SlotPool {
             }
 
             if let Some(link) = slot.link.as_ref().filter(|link| link.is_dying()) {
+                let data = epoll::EventData::new_u64(index.into());
                 match epoll::add(&self.epoll, link, data, epoll::EventFlags::IN) {
                     Ok(()) | Err(Errno::EXIST) => {}
                     Err(errno) => return Err(errno.into()),

@@ -1,12 +1,10 @@
-//! Passes the results of staging, and the failures of the mount, to the core.
+//! Passes the results of staging to the core.
 
-use sandbox::SlotEvent;
 use wire::JobId;
 
 use super::Shell;
 use crate::ShellError;
-use crate::core::{Disturbance, Event, SlotIndex};
-use crate::mount::Missed;
+use crate::core::{Disturbance, Event};
 use crate::stage::masters::MasterQuery;
 use crate::stage::threads::{StagedFiles, StagingResult};
 
@@ -27,8 +25,9 @@ impl Shell {
         }
 
         self.inputs.secrets.drop_old(self.now);
-        self.inputs.stager.flush();
-        self.inputs.run_stager.flush();
+        self.inputs.job_orders.flush();
+        self.inputs
+            .stage_ahead(&self.core, &self.jobs, |job| self.runs.template_of(job));
 
         let counts = self.inputs.counts();
         if counts != self.inputs.reported_counts {
@@ -50,7 +49,7 @@ impl Shell {
             (Err(error), Some(run)) => return self.on_run_staged(run, inputs, Err(error)),
             (Ok(StagedFiles::Job(staged)), _) => {
                 let size = staged.copy_size;
-                self.inputs.staged_jobs.insert(job, staged);
+                self.inputs.add_job(job, staged);
                 if size > 0 {
                     let free_bytes = self.space_for_copies();
                     self.step(Event::CopiesMeasured {
@@ -94,75 +93,5 @@ impl Shell {
         if let Some(mount) = &self.inputs.mount {
             mount.withdraw(job);
         }
-    }
-
-    /// Reports to the core the runs that may have missed an input or read wrong data. Called before
-    /// the `ended` runs are reported.
-    pub(super) fn check_inputs(
-        &mut self,
-        ended: &[(SlotIndex, SlotEvent)],
-    ) -> Result<(), ShellError> {
-        let Some(mount) = self.inputs.mount.clone() else {
-            return Ok(());
-        };
-
-        let mut missed = Vec::new();
-        let mut has_inputs = false;
-        for (slot, _) in ended.iter().filter(|(_, event)| event.is_end()) {
-            let Some(current) = &self.runs.slots.at(*slot).current else {
-                continue;
-            };
-
-            has_inputs |= current.mount.is_some();
-            if current.mount.is_some() && current.mount != mount.current() {
-                // The run may have started without its inputs, or lost them.
-                missed.push(Event::Disturbed {
-                    run: current.run.id,
-                    by: Disturbance::Temporary,
-                });
-            }
-        }
-        if has_inputs {
-            mount.check_open_files();
-        }
-
-        for (who, error) in mount.take_missed() {
-            match who {
-                Missed::Process(process) => {
-                    let Some(current) = self.runs.slots.run_of(process) else {
-                        continue;
-                    };
-                    current.note = Some(format!("cannot read an input: {error}"));
-                    let run = current.run.id;
-                    missed.push(Event::Disturbed {
-                        run,
-                        by: error.kind,
-                    });
-
-                    // The program may swallow the error, and then wait for one file after another.
-                    if current.run.job.spec.project.workspace.is_some()
-                        && error.kind != Disturbance::Temporary
-                    {
-                        missed.push(Event::Abandoned { run });
-                    }
-                }
-                Missed::Job(job) => {
-                    let by = error.kind;
-                    let note = format!("cannot read an input: {error}");
-                    for current in self.runs.slots.runs_of_workspace(job) {
-                        current.note = Some(note.clone());
-                    }
-                    missed.push(match self.runs.slots.run_with_own_inputs(job) {
-                        Some(run) => Event::Disturbed { run, by },
-                        None => Event::JobDisturbed { job, by },
-                    });
-                }
-            }
-        }
-
-        for event in missed {
-            self.step(event)?;
-        }
-        Ok(())
     }
 }

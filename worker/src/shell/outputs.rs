@@ -4,8 +4,10 @@ use std::io;
 use std::sync::Arc;
 
 use sandbox::directory_state::has_entries;
-use sandbox::outcome::SlotContents;
-use sandbox::{PackOrder, PackScope};
+use sandbox::outcome::{SHORT_STREAM_SIZE_MAX, SlotContents};
+use sandbox::{Collected, PackOrder, PackScope};
+
+use wire::stream::ClientStdin;
 
 use super::{Pending, Shell};
 use crate::ShellError;
@@ -17,10 +19,59 @@ use crate::output::merge;
 use crate::output::outbox::RunOutputs;
 use crate::output::pack::Pack;
 use crate::output::upload::Uploaded;
+use crate::plan::job::LiveFiles;
 use crate::run::last_save::LastSave;
-use crate::run::slot::READ_SIZE_MAX;
 
 impl Shell {
+    /// Returns the order with which the slot may pack its run by itself if that succeeds.
+    pub(super) fn pack_on_success(&mut self, index: SlotIndex) -> Option<PackOrder> {
+        let current = self.runs.slots.current(index);
+        let run = &current.run;
+        // The core keeps something else of these runs than their results.
+        let is_special = run.has_checkpoints()
+            || run.roster.is_some()
+            || run.client_stdin() == ClientStdin::Socket
+            || run.plan.live_files != LiveFiles::None;
+        if is_special
+            || !current.packing.may_be_in_slot
+            || self.outputs.outbox_memory >= OUTBOX_MEMORY_MAX
+        {
+            return None;
+        }
+
+        let order = pack_order(
+            current,
+            run.id,
+            PackScope::Results,
+            &self.directory,
+            self.outputs.limits,
+        );
+        Some(PackOrder {
+            may_send: true,
+            ..order
+        })
+    }
+
+    /// Takes what the slot has collected of the run that it reports as ended.
+    pub(super) fn on_collected_by_slot(&mut self, index: SlotIndex, collected: Option<Collected>) {
+        let slot = self.runs.slots.at(index);
+        let is_reset = collected
+            .as_ref()
+            .is_some_and(|collected| collected.is_reset);
+        slot.is_reset |= is_reset;
+        if !is_reset {
+            slot.appended.clear();
+        }
+
+        let current = slot.current.as_mut().expect("the slot has a run");
+        current.collected = collected;
+        if is_reset && current.run.plan.allows_ranges {
+            let run = current.run.id;
+            self.pending
+                .push_back(Pending::Event(Event::SlotReset { run }));
+        }
+    }
+
     /// Collects the outputs of a run that has ended, and cleans its slot.
     pub(super) fn collect(&mut self, index: SlotIndex, take: Take) {
         let slot = self.runs.slots.at(index);
@@ -40,18 +91,20 @@ impl Shell {
         current.has_started = false;
         current.take = Some(take);
         slot.is_reset |= current.contents == SlotContents::Nothing;
+        if let Some(collected) = &mut current.collected {
+            let pack = collected
+                .pack
+                .take()
+                .filter(|_| matches!(take, Take::Everything | Take::PartialOutputs));
+            return self.finish_collecting(index, pack.map(|pack| Ok(Pack::Bytes(pack))));
+        }
+
         let Some(scope) = scope_of(current, take) else {
             return self.finish_collecting(index, None);
         };
 
-        let order = pack_order(
-            &slot.path,
-            current,
-            current.run.id,
-            scope,
-            &self.directory,
-            self.outputs.limits,
-        );
+        let limits = self.outputs.limits.beside_streams(&slot.path);
+        let order = pack_order(current, current.run.id, scope, &self.directory, limits);
         let may_send =
             current.packing.may_be_in_slot && self.outputs.outbox_memory < OUTBOX_MEMORY_MAX;
         if let Err(why) = self.runs.slots.pack(index, PackOrder { may_send, ..order }) {
@@ -63,6 +116,7 @@ impl Shell {
     /// number. Unchanged streams are skipped unless they belong to a checkpoint.
     pub(super) fn save(&mut self, index: SlotIndex, save: u64, is_checkpoint: bool) {
         let slot = self.runs.slots.at(index);
+        let has_range = slot.has_range();
         let current = slot
             .current
             .as_mut()
@@ -76,8 +130,9 @@ impl Shell {
         };
 
         // Until the program has started, the spool files contain the output of the previous run.
+        // In a range, they may contain that of a later one.
         let lengths = stream_lengths(&slot.path);
-        if current.has_started && (lengths != current.saved || is_checkpoint) {
+        if current.has_started && !has_range && (lengths != current.saved || is_checkpoint) {
             outputs.stdout = stream_in_slot(&slot.path, "stdout", lengths.0);
             outputs.stderr = stream_in_slot(&slot.path, "stderr", lengths.1);
             current.saving = Some((save, lengths));
@@ -100,7 +155,7 @@ impl Shell {
         let outputs = Arc::new(outputs);
         self.outputs.outbox.insert(save, outputs.clone());
         if outputs.pack.is_none() {
-            self.outputs.uploader.push(outputs);
+            self.outputs.push(outputs);
         }
     }
 
@@ -109,12 +164,11 @@ impl Shell {
         last.write_stamps(&slot.path)?;
 
         let order = pack_order(
-            &slot.path,
             slot.current.as_ref().expect("the slot has a run"),
             save,
             PackScope::Save,
             &self.directory,
-            self.outputs.limits,
+            self.outputs.limits.beside_streams(&slot.path),
         );
         self.runs.slots.pack(index, order)
     }
@@ -153,13 +207,13 @@ impl Shell {
                     is_live: true,
                     ..RunOutputs::new(outputs.run.clone())
                 };
-                self.outputs.uploader.push(Arc::new(streams));
+                self.outputs.push(Arc::new(streams));
                 self.pending.push_back(Pending::Event(Event::FilesNotSaved {
                     slot: index,
                     save: number,
                 }));
             }
-            Some(outputs) => self.outputs.uploader.push(outputs.clone()),
+            Some(outputs) => self.outputs.push(outputs.clone()),
             // The run has ended meanwhile.
             None => self.discard(&self.directory.outbox(number, "pack")),
         }
@@ -169,15 +223,15 @@ impl Shell {
     /// no packer was needed, and an error if none could be started.
     pub(super) fn finish_collecting(&mut self, index: SlotIndex, packed: Option<io::Result<Pack>>) {
         let read_size_max = if self.outputs.outbox_memory < OUTBOX_MEMORY_MAX {
-            READ_SIZE_MAX
+            SHORT_STREAM_SIZE_MAX
         } else {
             0
         };
 
         let slot = self.runs.slots.at(index);
-        let current = slot.current.take().expect("the slot has a run");
+        let mut current = slot.current.take().expect("the slot has a run");
 
-        let mut outputs = collect_streams(&slot.path, &current, read_size_max, &self.directory);
+        let mut outputs = collect_streams(&slot.path, &mut current, read_size_max, &self.directory);
         match packed {
             None => {}
             Some(Ok(pack)) => outputs.pack = Some(pack),
@@ -203,7 +257,7 @@ impl Shell {
         if is_kept {
             self.outputs.keep(outputs);
         }
-        self.free_slot(index, &current, is_kept);
+        self.free_slot(index, current, is_kept);
     }
 
     /// Forwards the results of the helper threads.
@@ -248,7 +302,7 @@ impl Shell {
             };
             self.perform(Action::Send { to: read.to, frame })?;
         }
-        self.outputs.uploader.flush();
+        self.outputs.flush(self.core.running_count() > 0);
         Ok(())
     }
 

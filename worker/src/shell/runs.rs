@@ -4,16 +4,18 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use sandbox::outcome::SlotContents;
-use sandbox::{ENGINE_AWAY, SlotEvent, SlotReport, StartError, remove_overlay};
+use sandbox::{ENGINE_AWAY, SlotEvent, SlotLink, SlotReport, StartError, remove_overlay};
 use wire::resources::exact_size_text;
 use wire::stream::SessionCommand;
-use wire::{Duration, JobId, SignalTarget};
+use wire::{Duration, JobId, SignalTarget, WallTime};
 
 use crate::ShellError;
-use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
+use crate::core::{Disturbance, Event, HELD_DURATION_MIN, RunEnd, SlotIndex, StartTrouble, Usage};
+use crate::host::launcher::Launcher;
 use crate::mount::fetcher::InputError;
 use crate::output::pack::Pack;
 use crate::output::refused_write;
+use crate::plan::job::stages_each_run;
 use crate::plan::slot::SlotNeeds;
 use crate::run::container;
 use crate::run::current_run::CurrentRun;
@@ -21,7 +23,6 @@ use crate::run::record::RunRecord;
 use crate::run::slots::CommandError;
 use crate::shell::{Pending, Shell};
 use crate::stage::chunk_run::ChunkRun;
-use crate::stage::threads::StageOrder;
 
 /// Interval at which the CPU time and memory of running programs are read.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
@@ -84,14 +85,8 @@ impl Shell {
             .next()
             .is_some();
         run.proof = has_secrets.then(|| self.core.proof_for(index)).flatten();
-        let needs_files = lacks_row
-            || run.inputs != run.job.id
-            || run.job.additions.service.is_some()
-            || run.job.spec.cache.is_some()
-            || run.has_checkpoints()
-            || has_secrets;
-        let order = needs_files.then(|| StageOrder::Run(Box::new(run.clone())));
-        let is_staging = order.is_some();
+        let is_staging = lacks_row || run.plan.has_chunk_inputs || stages_each_run(&run.job);
+        let staged = is_staging.then(|| run.clone());
         let current = CurrentRun {
             image,
             cpus,
@@ -100,10 +95,14 @@ impl Shell {
             ..CurrentRun::new(run)
         };
         self.runs.slots.at(index).current = Some(current);
-        let Some(order) = order else {
+        let Some(run) = staged else {
             return self.try_start(index);
         };
-        self.inputs.run_stager.push(order);
+
+        if let Err(error) = self.inputs.stage_run(run) {
+            self.runs.slots.current(index).is_staging = false;
+            self.on_stage_failed(index, InputError::temporary(error));
+        }
     }
 
     /// Handles the result of staging a run: its files are ready, or its inputs could not be
@@ -144,14 +143,20 @@ impl Shell {
                     self.try_start(slot);
                 }
             }
-            Err(InputError { why, kind }) => {
+            Err(error) => {
                 self.discard(&self.directory.checkpoint(run));
-                self.pending
-                    .push_back(Pending::Event(Event::Disturbed { run, by: kind }));
-                self.abandon(slot, format!("cannot fetch the inputs: {why}"));
+                self.on_stage_failed(slot, error);
             }
         }
         self.settle()
+    }
+
+    fn on_stage_failed(&mut self, slot: SlotIndex, error: InputError) {
+        let run = self.runs.slots.current(slot).run.id;
+        let by = error.kind;
+        self.pending
+            .push_back(Pending::Event(Event::Disturbed { run, by }));
+        self.abandon(slot, format!("cannot fetch the inputs: {}", error.why));
     }
 
     /// Starts a session command beside the program of a slot.
@@ -237,10 +242,12 @@ impl Shell {
 
     /// Builds the command for the run of a prepared slot, and sends it to the slot process.
     fn send_start(&mut self, index: SlotIndex) {
-        let start = match self.runs.prepare_run(index) {
+        let mut start = match self.runs.prepare_run(index) {
             Ok(start) => start,
             Err(why) => return self.abandon(index, format!("cannot run the program: {why}")),
         };
+
+        start.pack_on_success = self.pack_on_success(index);
 
         let slot = self.runs.slots.at(index);
         slot.is_reset = false;
@@ -248,14 +255,7 @@ impl Shell {
         let current = slot.current.as_mut().expect("the slot has a run");
         current.contents = SlotContents::default();
 
-        if let Some((workspace, link)) = current
-            .run
-            .staged
-            .mounted_workspace()
-            .zip(slot.link.as_ref())
-        {
-            workspace.note_start(link.pid());
-        }
+        slot.note_start();
 
         let program = start.program.to_string_lossy().into_owned();
         let why = match self.runs.slots.start(index, start) {
@@ -384,9 +384,16 @@ impl Shell {
                 usage,
                 memory_peak_bytes,
                 contents,
+                ended_at,
+                collected,
             }) => {
                 self.runs.slots.current(slot).contents = contents;
-                self.on_program_exited(slot, run, end, usage, memory_peak_bytes)
+                self.on_collected_by_slot(slot, collected);
+                self.check_signals(slot, usage);
+
+                let age_us = sandbox::boot_time_us().saturating_sub(ended_at);
+                let at = WallTime(self.clock.wall().0.saturating_sub(age_us));
+                self.on_program_exited(slot, run, end, usage, memory_peak_bytes, at)
             }
             SlotEvent::Reported(SlotReport::Opened {
                 run,
@@ -438,6 +445,12 @@ impl Shell {
                 let by = Disturbance::Temporary;
                 self.step(Event::Disturbed { run, by })
             }
+            SlotEvent::Reported(SlotReport::Continued) => {
+                if let Some(current) = &mut self.runs.slots.at(slot).current {
+                    current.is_continued = true;
+                }
+                Ok(())
+            }
             SlotEvent::Reported(SlotReport::Signaled) => self.step(Event::SlotSignaled { slot }),
             SlotEvent::Died { unfinished, .. } if unfinished.is_empty() => {
                 self.on_idle_process_ended(slot)
@@ -470,6 +483,28 @@ impl Shell {
         }
     }
 
+    /// Tells the core if no signal that stops this worker can have ended the slot's program. The
+    /// slot process has reported its own signals before the end.
+    fn check_signals(&mut self, index: SlotIndex, usage: Usage) {
+        let is_known = self.runs.launcher == Launcher::SignalsSlotFirst;
+        if !is_known || Duration::from_micros(usage.duration_us) < HELD_DURATION_MIN / 2 {
+            return;
+        }
+
+        // Without a sandbox, a slot process cannot tell who has signaled it.
+        let slot = self.runs.slots.at(index);
+        let current = slot.current.as_ref().expect("the slot has a run");
+        let is_first = slot
+            .link
+            .as_ref()
+            .is_some_and(SlotLink::precedes_its_programs);
+        if is_first && current.run.plan.has_sandbox() && !current.is_continued {
+            let run = current.run.id;
+            self.pending
+                .push_back(Pending::Event(Event::Unsignaled { run }));
+        }
+    }
+
     /// Ends a run whose slot process has died.
     fn on_run_lost(
         &mut self,
@@ -478,6 +513,7 @@ impl Shell {
         is_out_of_memory: bool,
     ) -> Result<(), ShellError> {
         let state = self.runs.slots.at(slot);
+        state.appended.clear();
         state.leftover_container = state
             .current
             .as_ref()
@@ -504,7 +540,7 @@ impl Shell {
             }
             RunEnd::Signal(libc::SIGKILL as u8)
         };
-        self.exited(run, end, Usage::default())
+        self.exited(run, end, Usage::default(), self.clock.wall())
     }
 
     /// Handles the end of a slot process that ran no program.
@@ -537,6 +573,7 @@ impl Shell {
         mut end: RunEnd,
         mut usage: Usage,
         memory_peak_bytes: Option<u64>,
+        at: WallTime,
     ) -> Result<(), ShellError> {
         if self.runs.slots.current(index).image.is_some() {
             let path = &self.runs.slots.at(index).path;
@@ -581,7 +618,7 @@ impl Shell {
                 self.step(Event::FailedOnFullDisk { run, usage: &usage })?;
             }
         }
-        self.exited(run, end, usage)
+        self.exited(run, end, usage, at)
     }
 
     fn note_refused_write(&mut self, index: SlotIndex) {
@@ -610,12 +647,16 @@ impl Shell {
             message,
         } = error;
 
-        // The copy may be incomplete, and would no longer match its stamps.
         let state = self.runs.slots.at(slot);
+        state.appended.clear();
+
+        // The copy may be incomplete, and would no longer match its stamps.
         let is_resumed = state.current.as_ref().is_some_and(|it| it.run.is_resumed);
         let was_copying = state.has_copy() || is_resumed;
         state.forget_copy();
-        self.runs.slots.current(slot).bytes_being_copied = 0;
+        let current = self.runs.slots.current(slot);
+        current.bytes_being_copied = 0;
+        current.has_started = false;
 
         let trouble = match errno {
             // The copier was killed, or another run has taken its disk space.
@@ -635,7 +676,13 @@ impl Shell {
         self.settle()
     }
 
-    fn exited(&mut self, run: u64, end: RunEnd, usage: Usage) -> Result<(), ShellError> {
+    fn exited(
+        &mut self,
+        run: u64,
+        end: RunEnd,
+        usage: Usage,
+        at: WallTime,
+    ) -> Result<(), ShellError> {
         self.check_stdin(run);
         // A disturbance of the run may be pending.
         self.settle()?;
@@ -643,7 +690,7 @@ impl Shell {
             run,
             end,
             usage,
-            at: self.clock.wall(),
+            at,
         })
     }
 
@@ -670,7 +717,7 @@ impl Shell {
     }
 
     /// Releases what a run has used, once its outputs are collected, and cleans its slot.
-    pub(super) fn free_slot(&mut self, index: SlotIndex, current: &CurrentRun, is_kept: bool) {
+    pub(super) fn free_slot(&mut self, index: SlotIndex, current: CurrentRun, is_kept: bool) {
         let run = &current.run;
         let slot = self.runs.slots.at(index);
         if current.is_recorded
@@ -679,6 +726,15 @@ impl Shell {
             tracing::warn!(%error, "cannot record the run of a slot");
             slot.record = None;
         }
+
+        if slot.has_range() {
+            let run = run.id;
+            slot.advance(current);
+            return self
+                .pending
+                .push_back(Pending::Event(Event::Collected { run, is_kept }));
+        }
+
         if current.image.is_some() && !run.job.spec.command.secrets.is_empty() {
             container::remove_settings(&slot.path);
         }

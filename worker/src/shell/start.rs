@@ -26,6 +26,7 @@ use crate::host::directory::Directory;
 use crate::host::disk::DiskMonitor;
 use crate::host::gpu_monitor::GpuMonitor;
 use crate::host::gpus::Gpus;
+use crate::host::launcher::Launcher;
 use crate::host::machine_use::MachineMeter;
 use crate::host::scratch::{Medium, Scratch, remove_if_made};
 use crate::host::startup::{Startup, cannot_start_threads};
@@ -160,7 +161,7 @@ impl Shell {
         settings.serves_one_account = serves_one_account(config, runs.host.level)?;
         settings.has_bash = crate::host::environment::has_bash();
         settings.checks_users = runs.user_rules.is_root;
-        settings.holds_results = crate::host::systemd_scope::may_signal_all();
+        settings.holds_results = runs.launcher != Launcher::SignalsWorker;
         settings.offer.isolates = runs.isolates;
         settings.offer.copies_workspaces = runs.host.copies_workspaces();
         if runs.user_rules.is_root && runs.host.level != SandboxLevel::None {

@@ -1,6 +1,6 @@
 //! The records of chunks, which are either on the masters or archived in segments on storage.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use content::segment::Segment;
@@ -27,6 +27,23 @@ impl ChunkRecords {
             Some(record) => Ok(record),
             None => self.archived(job, chunk),
         }
+    }
+
+    /// Returns the records of those `chunks` that one query finds. It finds all if they are
+    /// neighbours and not archived.
+    pub(crate) fn near(
+        &self,
+        job: JobId,
+        chunks: &BTreeSet<u32>,
+    ) -> Result<Vec<ChunkRecord>, InputError> {
+        let Some(first) = chunks.first() else {
+            return Ok(Vec::new());
+        };
+
+        let page = Paging::new((*first).into(), chunks.len() as u32);
+        let mut records = self.masters.ask(ListChunks { job, page })?.items;
+        records.retain(|record| chunks.contains(&record.chunk));
+        Ok(records)
     }
 
     /// Calls `visit` with the record of each chunk of a job, in any order. A record that is being

@@ -16,7 +16,7 @@ use sandbox::{AsUser, Credentials};
 use wire::job::{CacheMark, JobCache};
 use wire::path::as_path;
 use wire::result::Bundle;
-use wire::{ChunkState, Hash, JobId};
+use wire::{ChunkState, FileAddress, Hash, JobId};
 
 use super::input_file::InputFile;
 use super::masters::MasterQueries;
@@ -57,6 +57,12 @@ pub(crate) struct CachedRun<'a> {
     pub(crate) workspace: Option<&'a StagedWorkspace>,
     pub(crate) machine: Option<&'a Arc<MachineView>>,
     pub(crate) objects: &'a ObjectList,
+}
+
+impl CachedRun<'_> {
+    pub(crate) fn has_earlier_results(&self) -> bool {
+        !self.job.earlier.is_empty()
+    }
 }
 
 /// Information about a run that is not reused, collected before its program starts.
@@ -208,6 +214,33 @@ impl Reuse {
             changed: first_changed,
         };
         Ok((keyed, (!is_reused).then_some(miss)))
+    }
+
+    /// Returns the result that `look_for_result` compares first.
+    pub(crate) fn newest_result(
+        &self,
+        run: CachedRun<'_>,
+        files: &[InputFile],
+        secrets: Option<Hash>,
+    ) -> Result<Option<Bundle>, InputError> {
+        let keys = self.keys(run.chunk.inputs);
+        let key = keys.chunk_key(run.chunk, run.job.shared, run.objects, files, secrets)?;
+        Ok(run
+            .job
+            .earlier
+            .get(&key)
+            .and_then(|bundles| bundles.first().copied()))
+    }
+
+    /// Fetches the blocks in which the records of these results begin.
+    pub(crate) fn fetch_records(&self, bundles: &[Bundle]) -> Result<(), InputError> {
+        let start_of = |bundle: &Bundle| FileAddress {
+            file: bundle.file,
+            piece: Some((bundle.end(), 1)),
+        };
+        self.files
+            .reader()
+            .fetch_blocks(bundles.iter().map(start_of))
     }
 
     fn keys(&self, inputs: JobId) -> Keys<'_> {

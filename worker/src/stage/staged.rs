@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use content::tree::Tree;
 use job::{ObjectList, RowError, RowIdentities, TableRow, piece_of};
+use parking_lot::Mutex;
 use sandbox::SharedInputs;
 use wire::EntryTime;
 use wire::job::JobTable;
@@ -12,6 +13,7 @@ use wire::job::JobTable;
 use super::reuse::{CachedJob, CachedRun};
 use super::software_check::Unfit;
 use super::source::results::KnownChunks;
+use super::source::urls::JobDownloader;
 use super::source::workspace::StagedWorkspace;
 use crate::mount::{MachineView, MountedWorkspace};
 use crate::plan::chunk::Chunk;
@@ -28,6 +30,10 @@ pub(crate) struct StagedJob {
     pub(crate) environments: Vec<String>,
     /// The small stored factors of the job's table, by their positions.
     pub(super) factors: BTreeMap<usize, Vec<u8>>,
+    /// The rows of queued chunks that were read from larger factors, by the chunks' numbers.
+    pub(super) rows: Mutex<BTreeMap<u64, TableRow>>,
+    /// True if chunks need rows, results, cache records or objects of their own.
+    pub(super) needs_lookahead: bool,
     /// The input paths of the results of other jobs that all chunks get.
     pub(super) result_paths: Vec<Vec<u8>>,
     pub(super) result_chunks: KnownChunks,
@@ -43,6 +49,7 @@ pub(crate) struct StagedJob {
     pub(crate) identities: RowIdentities,
     /// The objects that the URLs in the job's rows refer to.
     pub(super) objects: ObjectList,
+    pub(super) downloader: JobDownloader,
     /// Why this machine cannot run the job's software.
     pub(crate) unfit: Option<Unfit>,
 }
@@ -60,7 +67,8 @@ impl StagedJob {
                 piece,
             )
         };
-        TableRow::read(table, number, read).ok()
+        let row = TableRow::read(table, number, read).ok();
+        row.or_else(|| self.rows.lock().get(&number).cloned())
     }
 
     /// Describes a run of the job for the reuse of results. `None` unless the job is cached.

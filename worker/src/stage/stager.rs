@@ -6,19 +6,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, io};
 
-use job::WriteOrder;
 use job::store::STORES_VARIABLE;
+use job::{TableRow, WriteOrder};
 use node::remove::remove_tree;
 use parking_lot::Mutex;
 use sandbox::SharedInputs;
-use wire::{EntryTime, JobId};
+use wire::result::Bundle;
+use wire::{ChunkRange, EntryTime, JobId};
 
 use super::chunk_run::ChunkRun;
 use super::input_file::InputFile;
 use super::layout::InputLayout;
 use super::masters::MasterQueries;
 use super::records::ChunkRecords;
-use super::reuse::Reuse;
+use super::reuse::{CachedRun, Reuse};
 use super::show::Destination;
 use super::show::copy_size::copy_size;
 use super::show::mounted::MountedInputs;
@@ -44,6 +45,9 @@ use crate::host::user::UserRules;
 use crate::mount::Mount;
 use crate::mount::fetcher::InputError;
 use crate::plan::job::JobPlan;
+
+/// Maximum number of rows that were read ahead for one job.
+const ROWS_AHEAD_MAX: usize = 2 * wire::credit::PREFETCHED_MAX as usize;
 
 /// The parts of the worker that staging uses.
 pub(crate) struct StagingContext {
@@ -187,6 +191,11 @@ impl Stager {
         self.files.fetcher.retry_damaged();
         let (layout, mut staged) = self.job_layout(job, plan)?;
         staged.factors = table::small_factors(&self.files, job);
+        let has_own_files = job.spec.has_objects() || !job.spec.inputs.results.is_empty();
+        let lacks_rows = staged
+            .row(&job.spec.table, job.spec.array.number(0))
+            .is_none();
+        staged.needs_lookahead = has_own_files || lacks_rows || job.spec.cache.is_some();
         staged.machine = self.reuse.machine_view(job, plan)?.map(Arc::new);
 
         staged.copy_size = self.copy_size(&layout, plan)?;
@@ -251,14 +260,74 @@ impl Stager {
         Ok((layout, staged))
     }
 
+    /// Fetches what the runs of these chunks will need. See `ahead.rs`.
+    pub(super) fn stage_ahead(&self, mut template: ChunkRun, chunks: ChunkRange) {
+        template.inputs = JobId::now();
+        if let Err(error) = self.fetch_ahead(&template, chunks) {
+            tracing::debug!(job = %template.job.id, %error, "cannot fetch inputs ahead");
+        }
+        self.files.cache.release(template.inputs);
+    }
+
+    fn fetch_ahead(&self, template: &ChunkRun, chunks: ChunkRange) -> Result<(), InputError> {
+        let staged = &template.staged;
+        let mut runs = Vec::new();
+        for chunk in chunks.chunks() {
+            let mut run = template.clone();
+            run.chunk = chunk;
+            run.set_row(self.row_of(&run)?);
+            runs.push(run);
+        }
+
+        self.results.fetch_ahead(&runs, &staged.result_chunks)?;
+
+        // A run that has an earlier result probably needs no objects.
+        let mut earlier = Vec::new();
+        let mut new = Vec::new();
+        for run in &runs {
+            match self.earlier_result(run)? {
+                Some(bundle) => earlier.push(bundle),
+                None => new.push(run),
+            }
+        }
+        self.reuse.fetch_records(&earlier)?;
+        self.urls
+            .fetch_ahead(&new, &staged.objects, &staged.downloader)
+    }
+
+    /// The newest result with the key of a run, if its job is cached.
+    fn earlier_result(&self, run: &ChunkRun) -> Result<Option<Bundle>, InputError> {
+        let Some(cached) = run
+            .staged
+            .cached_run(run)
+            .filter(CachedRun::has_earlier_results)
+        else {
+            return Ok(None);
+        };
+        let digest = self.secrets.known_digest(run.job.id);
+        self.reuse
+            .newest_result(cached, &self.chunk_inputs(run)?, digest)
+    }
+
+    fn row_of(&self, run: &ChunkRun) -> Result<TableRow, InputError> {
+        let number = run.chunk_number();
+        if let Some(row) = run.staged.row(&run.job.spec.table, number) {
+            return Ok(row);
+        }
+
+        let row = table::row(&self.files, run).map_err(|error| error.about("the table"))?;
+        let mut rows = run.staged.rows.lock();
+        if rows.len() == ROWS_AHEAD_MAX {
+            rows.pop_first();
+        }
+        rows.insert(number, row.clone());
+        Ok(row)
+    }
+
     /// Prepares the files of a run.
     pub(super) fn stage_run(&self, mut run: ChunkRun) -> Result<ChunkRun, InputError> {
         let staged = run.staged.clone();
-        let row = match staged.row(&run.job.spec.table, run.chunk_number()) {
-            Some(row) => row,
-            None => table::row(&self.files, &run).map_err(|error| error.about("the table"))?,
-        };
-        run.set_row(row);
+        run.set_row(self.row_of(&run)?);
 
         let mut files = self.chunk_inputs(&run)?;
         let secrets = self.secrets.of_run(&run, run.proof.as_ref());
@@ -278,7 +347,7 @@ impl Stager {
         let transfer = Transfer {
             secrets: &secrets,
             stores: &stores,
-            has_run_ended: &run.has_ended,
+            downloader: &staged.downloader,
         };
         files.extend(self.urls.fetch_objects(&run, &staged.objects, transfer)?);
         if run.job.spec.is_transfer() {

@@ -10,25 +10,21 @@ use super::chunk_run::ChunkRun;
 use super::staged::StagedJob;
 use super::stager::Stager;
 use crate::core::{Disturbance, JobDetails};
+use crate::host::order_queue::OrderQueue;
 use crate::mount::fetcher::InputError;
 use crate::plan::job::JobPlan;
 
 /// Number of threads that stage jobs. One slow input must not delay all other jobs.
-pub(crate) const JOB_STAGERS: usize = 2;
-/// Number of threads that prepare the files of individual runs. Each run occupies its slot while it
-/// waits.
-pub(crate) const RUN_STAGERS: usize = 4;
+const JOB_STAGERS: usize = 2;
 /// Maximum number of jobs that wait for a stager. The core keeps no more jobs than that.
 const ORDERS_MAX: usize = crate::core::JOBS_MAX;
 /// Pause before a temporary failure is reported, because the next attempt follows at once.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
-/// An order to the stager threads.
-pub(crate) enum StageOrder {
-    /// Prepare the files that all runs of a job share.
-    Job(Arc<JobDetails>, Arc<JobPlan>),
-    /// Prepare the files of a run: its row, its own inputs, its checkpoint, and its secrets.
-    Run(Box<ChunkRun>),
+/// The order to prepare the files that all runs of a job share.
+pub(crate) struct JobOrder {
+    pub(crate) job: Arc<JobDetails>,
+    pub(crate) plan: Arc<JobPlan>,
 }
 
 /// The result of staging a job, or the files for a run.
@@ -48,14 +44,13 @@ pub(crate) enum StagedFiles {
     Run(Box<ChunkRun>),
 }
 
-/// Starts `count` threads, which send their results to `done`.
-pub(crate) fn start(
+/// Starts the threads that stage jobs. They send their results to `done`.
+pub(super) fn start(
     stager: &Arc<Stager>,
-    count: usize,
     done: &Outbox<StagingResult>,
-) -> io::Result<channel::Orders<StageOrder>> {
-    let (orders, waiting) = channel::to_helper::<StageOrder>(ORDERS_MAX);
-    for _ in 0..count {
+) -> io::Result<OrderQueue<JobOrder>> {
+    let (orders, waiting) = channel::to_helper::<JobOrder>(ORDERS_MAX);
+    for _ in 0..JOB_STAGERS {
         let waiting = waiting.clone();
         let done = done.clone();
         let stager = stager.clone();
@@ -63,55 +58,39 @@ pub(crate) fn start(
             .name("stager".into())
             .spawn(move || {
                 while let Ok(order) = waiting.recv()
-                    && take_on(&stager, order, &done)
+                    && done.send(stage_job(&stager, &order)).is_ok()
                 {}
             })?;
     }
-    Ok(orders)
+    Ok(OrderQueue::new(orders))
 }
 
-/// Executes a staging order. Returns false if the worker is stopping.
-fn take_on(stager: &Arc<Stager>, order: StageOrder, done: &Outbox<StagingResult>) -> bool {
-    let run = match &order {
-        StageOrder::Run(run) if run.job.spec.has_objects() => run,
-        _ => return done.send(fulfil(stager, order)).is_ok(),
-    };
+fn stage_job(stager: &Stager, order: &JobOrder) -> StagingResult {
+    let staged = stager.stage_job(&order.job, &order.plan).inspect_err(pause);
+    StagingResult {
+        job: order.job.id,
+        inputs: order.job.id,
+        run: None,
+        result: staged.map(Arc::new).map(StagedFiles::Job),
+    }
+}
 
-    // A download may take hours. Its run holds a slot, which limits the number of these threads.
-    let failed = StagingResult {
+/// Prepares the files of a run: its row, its own inputs, its checkpoint, and its secrets.
+pub(super) fn stage_run(stager: &Stager, run: ChunkRun) -> StagingResult {
+    StagingResult {
         job: run.job.id,
         inputs: run.inputs,
         run: Some(run.id),
-        result: Err(InputError::temporary("no thread can be started")),
-    };
-    let own = done.clone();
-    let stager = stager.clone();
-    let thread = thread::Builder::new().name("objects".into());
-    let started = thread.spawn(move || own.send(fulfil(&stager, order)).is_ok());
-    started.is_ok() || done.send(failed).is_ok()
+        result: stager
+            .stage_run(run)
+            .inspect_err(pause)
+            .map(Box::new)
+            .map(StagedFiles::Run),
+    }
 }
 
-fn fulfil(stager: &Stager, order: StageOrder) -> StagingResult {
-    let staged = match order {
-        StageOrder::Job(job, plan) => StagingResult {
-            job: job.id,
-            inputs: job.id,
-            run: None,
-            result: stager
-                .stage_job(&job, &plan)
-                .map(Arc::new)
-                .map(StagedFiles::Job),
-        },
-        StageOrder::Run(run) => StagingResult {
-            job: run.job.id,
-            inputs: run.inputs,
-            run: Some(run.id),
-            result: stager.stage_run(*run).map(Box::new).map(StagedFiles::Run),
-        },
-    };
-
-    if matches!(&staged.result, Err(error) if error.kind == Disturbance::Temporary) {
+fn pause(error: &InputError) {
+    if error.kind == Disturbance::Temporary {
         thread::sleep(FAILURE_PAUSE);
     }
-    staged
 }

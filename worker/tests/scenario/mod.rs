@@ -197,6 +197,14 @@ impl Scenario {
                     self.runs.insert((*job, *chunk), (*slot, *run));
                     self.started_gpus.push(gpus.clone());
                 }
+                Action::Append { slot, runs } => {
+                    let in_slot = self.runs.iter().filter(|(_, (of_run, _))| of_run == slot);
+                    let (&(job, _), _) = in_slot.max_by_key(|(_, (_, run))| run).unwrap();
+                    self.runs.extend(
+                        runs.iter()
+                            .map(|next| ((job, next.chunk), (*slot, next.run))),
+                    );
+                }
                 _ => {}
             }
         }
@@ -534,6 +542,11 @@ impl Scenario {
             } => {
                 format!("start {}.{chunk} attempt {attempt} in {slot}", name(*job))
             }
+            Action::Append { slot, runs } => {
+                let chunks = Vec::from_iter(runs.iter().map(|run| run.chunk));
+                format!("append {chunks:?} in {slot}")
+            }
+            Action::Recall { slot } => format!("recall {slot}"),
             Action::Renew { slot, .. } => format!("renew {slot}"),
             Action::StartAgain { slot, .. } => format!("start again in {slot}"),
             Action::Clean { slot, .. } => format!("clean {slot}"),

@@ -179,6 +179,7 @@ impl Background {
         let mut command = Command::new(node::program::installed_path());
         command
             .args(&self.detached_arguments)
+            .env("ZG_KILL_MODE", "detached")
             .current_dir("/")
             .stdin(Stdio::null())
             .stdout(open()?)

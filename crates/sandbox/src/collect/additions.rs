@@ -24,7 +24,9 @@ use wire::limit::MIB;
 
 use crate::linux::directory_state::{is_settled, program_attributes};
 use crate::protocol::outcome::SlotContents;
-use crate::protocol::paths::{MACHINE, SLOT_DIRECTORIES, WORKSPACE, slot_directory_mode};
+use crate::protocol::paths::{
+    MACHINE, MOUNT_POINT_MODE, SLOT_DIRECTORIES, WORKSPACE, slot_directory_mode,
+};
 
 /// Maximum number of entries in a slot that are deleted one by one.
 const ENTRIES_MAX: usize = 1024;
@@ -50,13 +52,16 @@ pub(crate) struct Additions {
 }
 
 /// The directories of a slot.
-pub(crate) struct SlotLayers {
+pub(crate) struct SlotLayers<'a> {
     /// The directory that holds the changes to `/zg`.
     pub(crate) upper: OwnedFd,
     /// The inputs beneath `upper`, if the run has an overlay.
     pub(crate) inputs: Option<OwnedFd>,
     /// See `Backend::own_directories`.
     pub(crate) unscanned: &'static [&'static str],
+    /// The directories that the sandbox has created in `/zg` to mount on. They stay for the next
+    /// run, as do their ancestors.
+    pub(crate) mount_points: &'a [PathBuf],
 }
 
 /// The directories in which the last scan has found no addition.
@@ -71,7 +76,7 @@ struct CleanDirectory {
 
 impl Additions {
     /// Returns `None` unless the run has only added up to `ENTRIES_MAX` entries. Updates `clean`.
-    pub(crate) fn find(layers: &SlotLayers, clean: &mut CleanDirectories) -> Option<Self> {
+    pub(crate) fn find(layers: &SlotLayers<'_>, clean: &mut CleanDirectories) -> Option<Self> {
         let mut scan = Scan {
             layers,
             earlier: std::mem::take(clean),
@@ -138,7 +143,7 @@ impl Additions {
 
 /// A scan of a slot. Its methods return `None` as soon as they find anything but an addition.
 struct Scan<'a> {
-    layers: &'a SlotLayers,
+    layers: &'a SlotLayers<'a>,
     earlier: CleanDirectories,
     clean: &'a mut CleanDirectories,
     additions: Additions,
@@ -169,7 +174,15 @@ impl Scan<'_> {
             return self.visit_unchanged(path, known);
         }
         if is_slot_directory || path == Path::new("") {
-            return self.visit_slot_directory(path, found);
+            return self.visit_own_directory(path, found, slot_directory_mode(path.to_str()?));
+        }
+        if self
+            .layers
+            .mount_points
+            .iter()
+            .any(|point| point.starts_with(path))
+        {
+            return self.visit_own_directory(path, found, MOUNT_POINT_MODE);
         }
 
         let input = match &self.layers.inputs {
@@ -195,9 +208,8 @@ impl Scan<'_> {
         Some(())
     }
 
-    /// Visits `/zg` itself or one of `SLOT_DIRECTORIES`.
-    fn visit_slot_directory(&mut self, path: &Path, found: &Stat) -> Option<()> {
-        let mode = slot_directory_mode(path.to_str()?);
+    /// Visits a directory that a clean slot has, with this mode.
+    fn visit_own_directory(&mut self, path: &Path, found: &Stat, mode: u32) -> Option<()> {
         if !kind_of(found).is_dir() || found.st_mode & 0o7777 != mode {
             return None;
         }
@@ -212,7 +224,7 @@ impl Scan<'_> {
                 last_access: now,
                 last_modification: now,
             };
-            let name = path.iter().next().unwrap_or(OsStr::new("."));
+            let name = Path::new(".").join(path);
             utimensat(&self.layers.upper, name, &times, AtFlags::SYMLINK_NOFOLLOW).ok()?;
         }
         self.visit_entries(path, found).map(drop)
@@ -389,6 +401,7 @@ mod tests {
 
         fn find(&mut self) -> Option<Additions> {
             let layers = SlotLayers {
+                mount_points: &[],
                 upper: open_path(&self.path("")).expect("it exists"),
                 inputs: open_path(&self.path("../inputs")).ok(),
                 unscanned: &[],

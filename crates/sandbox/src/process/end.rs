@@ -8,6 +8,7 @@ use libc::pid_t;
 use rustix::process::{Pid, WaitOptions, waitpid};
 
 use super::grace_period::Grace;
+use super::lease::boot_time_us;
 use super::spawn::launch_plain;
 use super::stdio::spool::Overflow;
 use super::{MEMORY_CHECK_INTERVAL, RunningProgram, SlotProcess};
@@ -62,35 +63,56 @@ impl SlotProcess {
         if is_out_of_memory {
             error_file.note("zg: *** oom-kill: the job has run out of memory ***\n");
         }
-        let overflow = self.streams.end();
-        // Discard a late alarm: the run has already ended.
-        self.streams.take_alarm();
 
-        let ended = self.running.take().expect("the slot has a run");
+        // Whoever has stopped the program from outside may have signaled this process before it.
+        self.check_stop_signals();
+
+        let mut ended = self.running.take().expect("the slot has a run");
         let end = ended.end.expect("kill_all sets the end of the current run");
-        let end = match overflow {
-            _ if is_out_of_memory => RunEnd::OutOfMemory,
-            Some(Overflow::Limit | Overflow::Disk) => RunEnd::OutputTooLarge,
-            None => end,
-        };
-        let memory_peak_bytes =
-            Some(memory_peak_bytes).filter(|peak| ended.memory_max.is_some() && *peak > 0);
-
         self.additions = self.find_additions(&ended.inputs);
         let additions = self.additions.as_ref();
         let contents = additions.map_or(SlotContents::Outputs, Additions::contents);
 
+        let is_success = end == RunEnd::Code(0) && !is_out_of_memory;
+        let order = ended
+            .start
+            .as_mut()
+            .and_then(|start| start.pack_on_success.as_mut());
+        let collected = order
+            .filter(|_| is_success)
+            .and_then(|order| self.collect(order));
+        if collected.as_ref().is_some_and(|outputs| outputs.is_reset) {
+            self.range.previous = ended.start;
+        }
+
+        let end = match self.streams.end() {
+            _ if is_out_of_memory => RunEnd::OutOfMemory,
+            Some(Overflow::Limit | Overflow::Disk) => RunEnd::OutputTooLarge,
+            None => end,
+        };
+        if collected.is_none() {
+            // Discard a late alarm: the run has already ended.
+            self.streams.take_alarm();
+        }
+
+        let memory_peak_bytes =
+            Some(memory_peak_bytes).filter(|peak| ended.memory_max.is_some() && *peak > 0);
         self.report(&SlotReport::Exited {
             run: ended.run,
             end,
             usage: ended.usage,
             memory_peak_bytes,
             contents,
+            ended_at: boot_time_us(),
+            collected,
         });
 
-        // The worker collects the outputs meanwhile. If it has closed the link, the next read
-        // notices.
-        let _ = self.flush();
+        // The report comes before the next ticket, so the worker can always learn which run has
+        // started last. If it has closed the link, the next read notices.
+        let _ = self.send_reports();
+        if !self.take_next_run() {
+            self.tickets.wake_worker();
+        }
         if let Err(error) = self.sandbox.clean_memory() {
             eprintln!("zg-worker slot: cannot clean up the shared memory of a run: {error}");
         }

@@ -16,6 +16,7 @@ use crate::linux::path::open_path;
 use crate::linux::process_tree as tree;
 use crate::protocol::SlotReport;
 use crate::protocol::files::RunInputs;
+use crate::protocol::outcome::SlotContents;
 use crate::protocol::outputs::WorkspaceAreas;
 use crate::protocol::pack::{PackOrder, PackScope};
 use crate::protocol::paths::SLOT;
@@ -34,6 +35,7 @@ impl SlotProcess {
             upper: open_path(&self.sandbox.slot_path("zg")).ok()?,
             inputs: None,
             unscanned: backend.own_directories(),
+            mount_points: self.sandbox.tmp_points(),
         };
         if let Some(layering) = backend.layering() {
             layers.inputs = Some(open_path(&self.sandbox.host_path(layering.inputs)).ok()?);
@@ -43,41 +45,78 @@ impl SlotProcess {
 
     /// Packs the files of the run that has ended last.
     pub(super) fn pack(&mut self, mut order: PackOrder) {
-        // The ancestors of the working directory need not be searched again.
+        if let Some(pack) = self.pack_in_memory(&mut order) {
+            return self.finish_packing(&order, Some(pack));
+        }
+
+        self.narrow(&mut order);
+        if let Err(error) = self
+            .lift_memory_limit()
+            .and_then(|()| self.start_packer(&order))
+        {
+            eprintln!("zg-worker slot: cannot start the packer: {error}");
+            self.report(&SlotReport::not_packed(order.number));
+        }
+    }
+
+    /// Removes the ancestors of the working directory from an order, unless they have additions.
+    fn narrow(&self, order: &mut PackOrder) {
         if let Some(additions) = &self.additions
             && let Some(WorkspaceAreas { work, outer, .. }) = &mut order.outputs.workspace
         {
             let work = work.as_ref().map(|work| &*work.place);
             outer.retain(|outer| additions.has_below(&outer.place, work));
         }
-
-        // Leaving a cgroup takes milliseconds, so its limit is lifted instead.
-        let lifted = self.memory.as_mut().map_or(Ok(()), |it| it.limit(None));
-        if let Some(pack) = self.pack_in_memory(&order) {
-            return self.finish_packing(&order, Some(pack));
-        }
-
-        if let Err(error) = lifted.and_then(|()| self.start_packer(&order)) {
-            eprintln!("zg-worker slot: cannot start the packer: {error}");
-            self.report(&SlotReport::not_packed(order.number));
-        }
     }
 
-    /// Returns `None` if the files need a packer process.
-    fn pack_in_memory(&self, order: &PackOrder) -> Option<Vec<u8>> {
+    /// Leaving a cgroup takes milliseconds, so its limit is lifted for packing instead.
+    fn lift_memory_limit(&mut self) -> io::Result<()> {
+        self.memory
+            .as_mut()
+            .map_or(Ok(()), |memory| memory.limit(None))
+    }
+
+    /// Returns `None` if the files need a packer process. The order is unchanged afterwards.
+    pub(super) fn pack_in_memory(&mut self, order: &mut PackOrder) -> Option<Vec<u8>> {
         if !order.may_send || !self.additions.as_ref()?.are_small_and_plain() {
             return None;
         }
+        self.lift_memory_limit().ok()?;
 
+        let all_outer = order
+            .outputs
+            .workspace
+            .as_ref()
+            .map(|areas| areas.outer.clone());
+        self.narrow(order);
+        let pack = self.pack_as_user(order);
+        if let Some((areas, outer)) = order.outputs.workspace.as_mut().zip(all_outer) {
+            areas.outer = outer;
+        }
+        pack.ok()
+    }
+
+    fn pack_as_user(&self, order: &PackOrder) -> io::Result<Vec<u8>> {
         let backend = backend::of(&order.inputs);
-        let files = PackFiles::open(&self.sandbox, order, &*backend).ok()?;
-        let _acting = AsUser::of(order.user.as_ref()).ok()?;
-        collect::to_bytes(order, &files).ok()
+        let files = PackFiles::open(&self.sandbox, order, &*backend)?;
+        let _acting = AsUser::of(order.user.as_ref())?;
+        collect::to_bytes(order, &files)
     }
 
     /// Deletes the files of a run, and reports its pack. `pack` is `None` if a packer process has
     /// written it to a file.
     pub(super) fn finish_packing(&mut self, order: &PackOrder, pack: Option<Vec<u8>>) {
+        let is_reset = self.reset(order);
+        self.report(&SlotReport::Packed {
+            number: order.number,
+            is_interrupted: false,
+            pack,
+            is_reset,
+        });
+    }
+
+    /// Deletes the files of a run that is packed. Returns false if the worker must delete them.
+    pub(super) fn reset(&mut self, order: &PackOrder) -> bool {
         // The worker checks whether a member of a gang has written to `$ZG_OUTPUT_DIR`.
         let additions = self.additions.take().filter(|_| !order.outputs.has_agent);
         let is_reset = additions.is_some_and(|it| self.remove_additions(&it, order).is_ok());
@@ -87,16 +126,14 @@ impl SlotProcess {
         if !is_reset && let Err(error) = self.sandbox.unmount_all() {
             eprintln!("zg-worker slot: {error}");
         }
-
-        self.report(&SlotReport::Packed {
-            number: order.number,
-            is_interrupted: false,
-            pack,
-            is_reset,
-        });
+        is_reset
     }
 
     fn remove_additions(&self, additions: &Additions, order: &PackOrder) -> io::Result<()> {
+        if additions.contents() == SlotContents::Nothing {
+            return Ok(());
+        }
+
         // Without a sandbox, each run gets a new overlay.
         let top = if self.sandbox.confines() {
             open_path(Path::new(SLOT))?

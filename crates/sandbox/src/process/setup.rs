@@ -6,17 +6,18 @@ use std::os::unix::net::UnixStream;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{chdir, getpid, nice, set_child_subreaper, setsid};
-use rustix::stdio::{dup2_stdin, dup2_stdout, stdin};
+use rustix::stdio::{dup2_stdin, dup2_stdout, stdin, stdout};
 
 use super::signals::isolate_from_signals;
 use crate::protocol::settings::SlotSettings;
 use crate::protocol::{Malformed, SlotCommand, first_of};
+use crate::tickets::Tickets;
 
 /// Niceness of programs relative to the worker, so that busy slots do not delay heartbeats.
 const NICENESS: i32 = 5;
 
-/// Size of the read buffer in bytes, enough for a typical `StartProgram`.
-pub(crate) const READ_SIZE: usize = 16 * 1024;
+/// Size of the read buffer in bytes, enough for the runs that are typically appended at once.
+pub(crate) const READ_SIZE: usize = 64 * 1024;
 
 /// The kernel lacks a system call that slot processes need.
 #[derive(Debug, thiserror::Error)]
@@ -52,9 +53,9 @@ pub fn check_kernel() -> Result<(), UnsupportedKernel> {
         })
 }
 
-/// Turns this new process into a slot process, and returns its link, which it received as standard
-/// input.
-pub(crate) fn prepare() -> io::Result<UnixStream> {
+/// Turns this new process into a slot process, and returns its link and its tickets, which it
+/// received as standard input and output.
+pub(crate) fn prepare() -> io::Result<(UnixStream, Tickets)> {
     isolate_from_signals()?;
     // The worker opens files with close-on-exec, but a library that it uses might not.
     // SAFETY: this process has not opened a file yet, so no owner of one loses it.
@@ -82,6 +83,7 @@ pub(crate) fn prepare() -> io::Result<UnixStream> {
     chdir(c"/")?;
 
     let link = fcntl_dupfd_cloexec(stdin(), 3)?;
+    let tickets = fcntl_dupfd_cloexec(stdout(), 3)?;
     let null = rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
     dup2_stdin(&null)?;
     dup2_stdout(&null)?;
@@ -89,7 +91,7 @@ pub(crate) fn prepare() -> io::Result<UnixStream> {
     // If the kernel schedules tasks by session (autogroup), a process's niceness counts only within
     // its session, so the session's niceness must be set too. Other kernels do not have this file.
     let _ = std::fs::write("/proc/self/autogroup", NICENESS.to_string());
-    Ok(UnixStream::from(link))
+    Ok((UnixStream::from(link), Tickets::new(tickets)))
 }
 
 /// Reads the first command. Returns the bytes that follow it.

@@ -1,7 +1,7 @@
 //! The signals that a slot process receives.
 //!
-//! All signals are blocked. SIGCHLD interrupts the wait of the main loop, and SIGTERM is read from
-//! a descriptor.
+//! All signals are blocked. SIGCHLD interrupts the wait of the main loop, and SIGTERM and SIGCONT
+//! are read from a descriptor.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -11,6 +11,8 @@ use nix::sys::signal::{
 };
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use rustix::process::{Pid, WaitOptions, kill_process, waitpid};
+
+use crate::protocol::SlotReport;
 
 /// Blocks all signals and resets their actions. A service manager that signals the whole service
 /// must not end slots before the worker has drained them, and programs must start without ignored
@@ -57,28 +59,35 @@ pub(super) fn wait_for(child: Pid) -> io::Result<i32> {
     }
 }
 
-/// The SIGTERMs that a slot process receives.
-pub(super) struct Terminations(SignalFd);
+/// The signals with which a slot process is stopped from outside: SIGTERM, and the SIGCONT that may
+/// announce it.
+pub(super) struct StopSignals(SignalFd);
 
-impl Terminations {
+impl StopSignals {
     pub(super) fn open() -> io::Result<Self> {
         let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
-        Ok(Self(SignalFd::with_flags(&Signal::SIGTERM.into(), flags)?))
+        let signals = Signal::SIGTERM | Signal::SIGCONT;
+        Ok(Self(SignalFd::with_flags(&signals, flags)?))
     }
 
-    /// Consumes a pending SIGTERM. Returns true if it came from outside the sandbox, where no
-    /// program runs.
-    pub(super) fn take(&self) -> bool {
-        let Ok(Some(signal)) = self.0.read_signal() else {
-            return false;
-        };
+    /// Consumes pending signals until one came from outside the sandbox, where no program runs, and
+    /// returns its report.
+    pub(super) fn take(&self) -> Option<SlotReport> {
+        // A program may keep sending signals, so each of the two is read at most once.
+        let mut pending = std::iter::from_fn(|| self.0.read_signal().ok()?).take(2);
 
         // A process can forge the sender of a queued signal, but not the code of `kill`.
-        signal.ssi_pid == 0 && signal.ssi_code == libc::SI_USER
+        let signal =
+            pending.find(|signal| signal.ssi_pid == 0 && signal.ssi_code == libc::SI_USER)?;
+        if signal.ssi_signo == Signal::SIGTERM as u32 {
+            Some(SlotReport::Signaled)
+        } else {
+            Some(SlotReport::Continued)
+        }
     }
 }
 
-impl AsFd for Terminations {
+impl AsFd for StopSignals {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }

@@ -18,7 +18,7 @@ use super::spawn::{in_slot, launch, not_startable};
 use super::stdio::connected::ConnectedStreams;
 use super::stdio::redirect::{self, ErrorFile};
 use super::stdio::spool::Spool;
-use super::{RunningProgram, SlotProcess, inherited};
+use super::{APPENDED_OUTPUT_DELAY, RunningProgram, SlotProcess, inherited};
 use crate::backend;
 use crate::cgroup::OomScore;
 use crate::cgroup::mount::ShownUsage;
@@ -41,22 +41,27 @@ impl SlotProcess {
 
         match self.launch(&start) {
             Ok((main, live, save_notes)) => {
-                self.running = Some(RunningProgram {
+                self.lease.set(start.lease_end);
+                let mut running = RunningProgram {
                     memory_max: start.limits.memory,
                     shown_memory: start.limits.shown_memory,
                     shown_usage: usage,
                     has_terminal: start.has_terminal(),
-                    inputs: start.files.inputs,
-                    launcher: start.launcher,
+                    inputs: start.files.inputs.clone(),
+                    launcher: start.launcher.clone(),
                     save_notes,
                     live,
+                    start: Some(start),
                     ..RunningProgram::new(run, main, started)
-                });
-                self.lease.set(start.lease_end);
-                self.report(&SlotReport::Started {
-                    run,
-                    pid: main.unsigned_abs(),
-                });
+                };
+
+                if self.range.last_taken == Some(run) {
+                    running.watch_at = started + APPENDED_OUTPUT_DELAY;
+                } else {
+                    let pid = main.unsigned_abs();
+                    self.report(&SlotReport::Started { run, pid });
+                }
+                self.running = Some(running);
             }
             Err(error) => {
                 std::mem::take(&mut self.error_file).note(&format!("zg: {}\n", error.message));

@@ -10,6 +10,12 @@ use std::time::Duration;
 /// notices.
 pub const RESULT_HOLD: Duration = Duration::from_millis(250);
 
+/// Maximum number of runs that wait in a slot's range.
+pub const RANGE_LENGTH_MAX: usize = 128;
+
+/// Standard output and error up to this size are kept in memory, in bytes.
+pub const SHORT_STREAM_SIZE_MAX: u64 = 16 * 1024;
+
 /// As in a shell, the exit code of a program that exists, but could not be started.
 pub const EXIT_CODE_NOT_STARTABLE: u8 = 126;
 

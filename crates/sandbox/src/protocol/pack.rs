@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use super::credentials::Credentials;
 use super::files::RunInputs;
 use super::os_text::OsText;
+use super::outcome::SlotContents;
 use super::outputs::{Outputs, WorkingDirectory};
 
 /// The command to pack the files of a run.
@@ -47,6 +48,21 @@ impl PackOrder {
     }
 }
 
+/// The outputs of a successful run, which its slot has collected by itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, bilrost::Message)]
+pub struct Collected {
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub stdout: Vec<u8>,
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub stderr: Vec<u8>,
+    /// `None` if the run has left nothing to pack.
+    #[bilrost(tag(3), encoding(plainbytes))]
+    pub pack: Option<Vec<u8>>,
+    /// True if the run's files are deleted. Only then does the slot continue with its range.
+    #[bilrost(4)]
+    pub is_reset: bool,
+}
+
 /// Which files of a run are packed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum PackScope {
@@ -63,6 +79,12 @@ pub enum PackScope {
 }
 
 impl PackScope {
+    /// False if a run that has left these contents would get an empty pack.
+    pub fn needs_pack(self, contents: SlotContents, outputs: &Outputs) -> bool {
+        let has_patterns = self != Self::ErrorFile && !outputs.patterns.is_empty();
+        contents == SlotContents::Outputs || has_patterns || !outputs.shared_inputs.is_empty()
+    }
+
     /// True if the files are packed so that `collect/restore.rs` can put them back.
     pub(crate) fn is_checkpoint(self) -> bool {
         matches!(self, Self::Save | Self::Checkpoint)

@@ -58,3 +58,6 @@ pub const WORKER_EXECUTABLE: &str = "/proc/self/exe";
 /// The name under which helper processes are started. It selects the worker if the executable is
 /// `zg`.
 pub const WORKER_NAME: &str = "zg-worker";
+
+/// The mode of a directory that a sandbox creates to mount on.
+pub(crate) const MOUNT_POINT_MODE: u32 = 0o755;

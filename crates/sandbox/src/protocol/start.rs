@@ -10,6 +10,7 @@ use super::credentials::Credentials;
 use super::files::RunFiles;
 use super::os_text::OsText;
 use super::outputs::WorkspaceAreas;
+use super::pack::PackOrder;
 
 /// The command to start a program. Paths are paths on the machine, unless a field says that the
 /// program sees them.
@@ -60,6 +61,43 @@ pub struct StartProgram {
     /// frozen or is not started.
     #[bilrost(17)]
     pub lease_end: Option<u64>,
+    /// If set, and the program succeeds with small outputs, the slot collects them without a
+    /// further command.
+    #[bilrost(18)]
+    pub pack_on_success: Option<PackOrder>,
+}
+
+/// A further run of the same job in a range. It has only what differs between the chunks.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct NextRun {
+    /// Only the fields that `following` takes are set.
+    #[bilrost(1)]
+    pub start: StartProgram,
+    /// See `Outputs::patterns`.
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub patterns: Vec<Vec<u8>>,
+}
+
+impl NextRun {
+    /// Completes this run's command from that of the run before it.
+    pub(crate) fn following(self, mut previous: StartProgram) -> StartProgram {
+        let own = self.start;
+        if let Some(order) = &mut previous.pack_on_success {
+            order.number = own.run;
+            order.outputs.patterns = self.patterns;
+        }
+
+        StartProgram {
+            run: own.run,
+            program: own.program,
+            arguments: own.arguments,
+            variables: own.variables,
+            directory: own.directory,
+            streams: own.streams,
+            lease_end: own.lease_end,
+            ..previous
+        }
+    }
 }
 
 /// The checkpoint that a program starts in.

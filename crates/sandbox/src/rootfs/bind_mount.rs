@@ -183,6 +183,7 @@ impl Sandbox {
     ) -> io::Result<OwnedFd> {
         for (path, directory) in own.iter().rev() {
             if let Ok(below) = at.strip_prefix(path) {
+                self.tmp_points.push(Path::new("tmp").join(below));
                 return mount_point::make_in_own(directory, below, kind, user);
             }
         }
@@ -199,6 +200,7 @@ impl Sandbox {
         if !host_tmp {
             let point = mount_point::make_in_own(&mounted, below, kind, user);
             own.push((tmp.to_owned(), mounted));
+            self.tmp_points.push(Path::new("tmp").join(below));
             return point;
         }
 

@@ -24,6 +24,7 @@ use rustix::mount::{
 
 use crate::linux::path::{PRIVATE, descriptor_path, is_deleted};
 use crate::protocol::credentials::Credentials;
+use crate::protocol::paths::MOUNT_POINT_MODE;
 use crate::security::user::AsUser;
 
 /// Maximum number of entries that stay visible in a covered directory. Each needs a mount.
@@ -62,7 +63,7 @@ impl PointKind {
             return Ok(openat(parent, name, flags, Mode::empty()).map(drop)?);
         }
 
-        let mode = Mode::from_raw_mode(0o755);
+        let mode = Mode::from_raw_mode(MOUNT_POINT_MODE);
         mkdirat(parent, name, mode)?;
         Ok(chmodat(parent, name, mode, AtFlags::empty())?)
     }

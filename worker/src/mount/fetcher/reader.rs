@@ -1,7 +1,10 @@
 //! Reads pieces of stored files, for threads that can wait.
 
+use std::collections::BTreeMap;
+
 use content::{NeededData, Wanted};
 use node::channel;
+use wire::limit::BLOCK_SIZE;
 use wire::{Duration, FileAddress, FileId, Hash};
 
 use super::FetcherHandle;
@@ -36,6 +39,22 @@ impl StoredReader<'_> {
             .zip(lengths)
             .map(|(address, file_length)| self.read(address, file_length))
             .collect()
+    }
+
+    /// Fetches the blocks in which the pieces at `addresses` begin, each only once.
+    pub fn fetch_blocks(
+        &self,
+        addresses: impl Iterator<Item = FileAddress>,
+    ) -> Result<(), InputError> {
+        let mut by_block = BTreeMap::new();
+        for address in addresses {
+            let (offset, _) = address.piece.unwrap_or_default();
+            by_block.insert((address.file, offset / BLOCK_SIZE as u64), address);
+        }
+
+        let addresses = Vec::from_iter(by_block.into_values());
+        let mut batches = addresses.chunks(PARALLEL_READS_MAX);
+        batches.try_for_each(|batch| self.fetch_all(batch).map(drop))
     }
 
     /// Fetches the file pieces at `addresses` into the cache, and returns the length of the file

@@ -1,11 +1,10 @@
 //! Answers the kernel's requests for the worker's own directories (`crate::mount::machine`).
 //!
-//! These directories may be on a file server that does not respond. So each request is answered by
-//! a thread of its own, and fails early if its program is being stopped.
+//! These directories may be on a file server that does not respond. So no request waits for
+//! another, and each fails early if its program is being stopped.
 
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::thread;
 
 use rustix::io::Errno;
 use wire::path::as_path;
@@ -16,7 +15,7 @@ use crate::mount::machine::{MachineListing, MachineNode};
 use crate::mount::trace::is_listing;
 
 impl<K: Kernel> FileServer<K> {
-    /// Calls `work` with an inode's node in a new thread, and then `answer` with its result. `fail`
+    /// Calls `work` with an inode's node in another thread, and then `answer` with its result. `fail`
     /// answers instead if there is an error.
     fn on_machine<R: Send + 'static, T: 'static>(
         self: &Arc<Self>,
@@ -36,12 +35,13 @@ impl<K: Kernel> FileServer<K> {
         let interrupt = |(reply, fail): (R, fn(R, i32))| fail(reply, libc::EIO);
         let reply = self.waiting.add(reader, (reply, fail), interrupt);
         let kept = reply.clone();
-        let thread = thread::Builder::new().name("machine".into());
-        let started = thread.spawn(move || match (work(&server, &own), reply.take()) {
-            (Ok(done), Some((reply, _))) => answer(&server, reply, done),
-            (Err(error), Some((reply, _))) => fail(reply, error.raw_os_error()),
-            (_, None) => {}
-        });
+        let started = self
+            .machine_readers
+            .run(move || match (work(&server, &own), reply.take()) {
+                (Ok(done), Some((reply, _))) => answer(&server, reply, done),
+                (Err(error), Some((reply, _))) => fail(reply, error.raw_os_error()),
+                (_, None) => {}
+            });
 
         if let Err(error) = started {
             tracing::error!(%error, "cannot read a directory of the worker");

@@ -1,6 +1,7 @@
 //! Inputs that are results of other jobs. Their stored bytes are used in place, unless several are
 //! joined into one file. `selection.rs` has the rules that select them.
 
+mod known;
 mod outputs;
 mod put_list;
 mod selection;
@@ -15,7 +16,6 @@ use job::{
     ChunkValues, PlaceholderValues, ResultLayout, RowIdentities, TableRow, TemplateNames,
     WriteOrder, check_distinct_paths, piece_of,
 };
-use parking_lot::Mutex;
 use wire::job::{InputRole, ResultChunks, ResultInput, ResultTable};
 use wire::path::{as_path, check_path};
 use wire::record::{ChunkRecord, JobRecord};
@@ -26,10 +26,13 @@ use crate::core::JobDetails;
 use crate::mount::fetcher::InputError;
 use crate::mount::listing::{Listing, OutputScope, PAGE_CHUNKS, Placed, ended_ns, outputs_of_each};
 use crate::plan::chunk::Chunk;
+use crate::stage::chunk_run::ChunkRun;
 use crate::stage::input_file::{InputFile, stored_input};
 use crate::stage::masters::MasterQueries;
 use crate::stage::records::ChunkRecords;
 use crate::stage::stored_files::StoredFiles;
+pub(crate) use known::KnownChunks;
+use known::SelectedChunks;
 use outputs::OutputFiles;
 use selection::{Selected, Selection};
 
@@ -42,18 +45,6 @@ const LISTED_MAX: u64 = 1_000;
 
 /// An input, with its path relative to `$ZG_INPUT_DIR`.
 type ResultFile = (Vec<u8>, InputFile);
-
-/// The chunks that an input selects, in their order.
-#[derive(Debug)]
-struct SelectedChunks {
-    records: Vec<ChunkRecord>,
-    directories: Vec<Vec<u8>>,
-}
-
-/// The chunks of ended jobs that inputs select for every run of a job, so that they are listed
-/// only once.
-#[derive(Debug, Default)]
-pub(crate) struct KnownChunks(Mutex<Vec<(ResultInput, Arc<SelectedChunks>)>>);
 
 /// The source of the inputs that are results of other jobs.
 pub(crate) struct JobResults {
@@ -110,6 +101,46 @@ impl JobResults {
         )
     }
 
+    /// Fetches the records and the indexes of the single chunks that these runs of one job select.
+    pub(crate) fn fetch_ahead(
+        &self,
+        runs: &[ChunkRun],
+        known: &KnownChunks,
+    ) -> Result<(), InputError> {
+        let inputs = runs
+            .first()
+            .map_or_default(|run| &run.job.spec.inputs.results[..]);
+        for wanted in inputs {
+            let mut numbers = Vec::new();
+            for run in runs {
+                let values = ChunkValues {
+                    replace: None,
+                    ..run.values()
+                };
+                numbers.extend(
+                    selected_numbers(wanted, &values)?.filter(|numbers| numbers.count() == 1),
+                );
+            }
+            if numbers.is_empty() {
+                continue;
+            }
+
+            let other = known.job_of(wanted, &self.masters)?;
+            let chunks = numbers
+                .iter()
+                .filter_map(|one| other.array.index(one.number(0)))
+                .collect();
+            let records = self.records.near(other.job, &chunks)?;
+            known.add_finished(other.job, &records);
+
+            let indexes = records
+                .iter()
+                .filter_map(|record| record.result?.bundle?.index());
+            self.files.reader().fetch_blocks(indexes)?;
+        }
+        Ok(())
+    }
+
     /// `own_inputs` is `Chunk::inputs` for the results of one chunk, and `None` for shared ones.
     fn result_files(
         &self,
@@ -131,7 +162,7 @@ impl JobResults {
         for wanted in
             inputs.filter(|it| job::result_input::varies(it, &names) == own_inputs.is_some())
         {
-            let other = self.masters.job(wanted.job)?;
+            let other = known.job_of(wanted, &self.masters)?;
             let found = self.resolve(job, &other, wanted, values, known, &outputs);
             let about = format!("the input from job {}", other.number);
             for (path, file) in found.map_err(|error| error.about(about))? {
@@ -278,12 +309,17 @@ impl JobResults {
         values: &ChunkValues<'_>,
         known: &KnownChunks,
     ) -> Result<Arc<SelectedChunks>, InputError> {
-        if let Some((_, selected)) = known.0.lock().iter().find(|(input, _)| input == wanted) {
+        if let Some((_, selected)) = known
+            .selected
+            .lock()
+            .iter()
+            .find(|(input, _)| input == wanted)
+        {
             return Ok(selected.clone());
         }
 
         let numbers = selected_numbers(wanted, values)?;
-        let records = self.selected_records(other, wanted, numbers.as_ref())?;
+        let records = self.selected_records(other, wanted, numbers.as_ref(), known)?;
         let directories = if numbers.as_ref().is_some_and(|it| it.count() == 1) {
             vec![Vec::new()]
         } else {
@@ -297,7 +333,10 @@ impl JobResults {
 
         let is_same_for_all = numbers.is_none() || wanted.chunks.numbers().is_some();
         if is_same_for_all && other.state.is_terminal() {
-            known.0.lock().push((wanted.clone(), selected.clone()));
+            known
+                .selected
+                .lock()
+                .push((wanted.clone(), selected.clone()));
         }
         Ok(selected)
     }
@@ -308,6 +347,7 @@ impl JobResults {
         other: &JobRecord,
         wanted: &ResultInput,
         numbers: Option<&ArraySpec>,
+        known: &KnownChunks,
     ) -> Result<Vec<ChunkRecord>, InputError> {
         let selected = other.array.positions(numbers.unwrap_or(&other.array));
 
@@ -318,7 +358,11 @@ impl JobResults {
                 return Err(format!("it has no chunk {number}").into());
             }
             Some(only) if selected.len() == 1 => {
-                records.insert(only.first, self.records.record(other, only.first)?);
+                let record = match known.finished(other.job, only.first) {
+                    Some(record) => record,
+                    None => self.records.record(other, only.first)?,
+                };
+                records.insert(only.first, record);
             }
             Some(_) => self.records.for_each(other.job, |record| {
                 if selected.contains(record.chunk) {

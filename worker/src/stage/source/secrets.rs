@@ -45,6 +45,11 @@ impl Secrets {
             .retain(|_, (_, since)| now.since(*since.get_or_insert(now)) < KEPT_MAX);
     }
 
+    /// See `JobSecrets::digest`. Also `None` if the job's secrets are not here.
+    pub(crate) fn known_digest(&self, job: JobId) -> Option<Hash> {
+        self.recent.lock().get(&job)?.0.digest
+    }
+
     pub(crate) fn of_run(
         &self,
         run: &Chunk,

@@ -1,21 +1,21 @@
 //! Fetches the objects of a run's row into the cache, where they become ordinary inputs.
 //!
-//! A process with the permissions of the job's user connects to the store, and sends the bytes
-//! through a pipe. It can access nothing that the user's program could not, and writes no files.
+//! Each job has one process with the permissions of its user, which connects to the stores and
+//! sends the bytes through a pipe. It can access nothing that the user's program could not, and
+//! writes no files.
+
+mod downloader;
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
-use std::io::{self, Read};
+use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 
 use job::store::{STORES_VARIABLE, secret_name, store_line};
 use job::{ObjectList, RemoteObject, RowUrl, is_for_transfers};
 use parking_lot::Mutex;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use wire::job::{InputRole, TablePart};
 use wire::path::check_path;
 use wire::secret::{SecretValue, SecretValues};
@@ -26,19 +26,20 @@ use crate::host::directory::place_of;
 use crate::host::environment::WorkerVariables;
 use crate::host::subprocess;
 use crate::host::user::UserRules;
-use crate::mount::fetcher::InputError;
+use crate::mount::fetcher::{FileCache, InputError};
 use crate::plan::chunk::Chunk;
+use crate::stage::chunk_run::ChunkRun;
 use crate::stage::input_file::{InputFile, stored_input};
 use crate::stage::stored_files::StoredFiles;
+use downloader::Downloader;
 
 /// Maximum number of fetched objects that a worker remembers.
 const FETCHED_MAX: usize = 100_000;
 
-/// Interval at which a download checks whether its run has ended.
-const LOOK_INTERVAL: Timespec = Timespec {
-    tv_sec: 0,
-    tv_nsec: 250_000_000,
-};
+/// Larger objects are fetched only when their run has a slot, in bytes.
+const AHEAD_SIZE_MAX: u64 = 4 << 20;
+/// Number of objects of one range that are fetched at once.
+const AHEAD_THREADS: usize = 8;
 
 /// An object, and the input path at which a chunk finds it.
 pub(crate) struct PlacedObject {
@@ -56,14 +57,18 @@ struct Fetched {
     job: JobId,
 }
 
-/// What the download processes of a run get.
+/// The process that fetches the objects of a job, with a hash of its environment. The first run that
+/// needs it starts it, and a run with other secrets replaces it.
+#[derive(Debug, Default)]
+pub(crate) struct JobDownloader(Mutex<Option<(Hash, Arc<Downloader>)>>);
+
+/// What a run needs to fetch its objects.
 #[derive(Clone, Copy)]
 pub(crate) struct Transfer<'a> {
     pub(crate) secrets: &'a SecretValues,
     /// The result of `take_stores`.
     pub(crate) stores: &'a SecretValue,
-    /// Set when the run ends, which stops its download.
-    pub(crate) has_run_ended: &'a Arc<AtomicBool>,
+    pub(crate) downloader: &'a JobDownloader,
 }
 
 /// The URLs among the inputs of a run's row.
@@ -146,7 +151,7 @@ impl Urls {
 
     pub(crate) fn fetch_objects(
         &self,
-        run: &Chunk,
+        run: &ChunkRun,
         list: &ObjectList,
         transfer: Transfer<'_>,
     ) -> Result<Vec<InputFile>, InputError> {
@@ -155,17 +160,58 @@ impl Urls {
             if InputRole::of(&to) != InputRole::Stdin {
                 check_path(&to).map_err(InputError::lasting)?;
             }
-            let Fetched { hash, length, .. } = self.fetch_once(run, &object, transfer)?;
+            let downloader = || self.downloader(run, transfer);
+            let Fetched { hash, length, .. } = self.fetch_once(run, &object, downloader)?;
             files.push(InputFile::of_cached(hash, length, place_of(&to)));
         }
         Ok(files)
     }
 
+    /// Fetches the small objects of these runs, unless the job has no process yet.
+    pub(crate) fn fetch_ahead(
+        &self,
+        runs: &[&ChunkRun],
+        list: &ObjectList,
+        downloader: &JobDownloader,
+    ) -> Result<(), InputError> {
+        let Some((_, downloader)) = downloader.0.lock().clone() else {
+            return Ok(());
+        };
+
+        let mut wanted = Vec::new();
+        let mut space = self.files.cache.space_ahead();
+        for run in runs {
+            for PlacedObject { object, .. } in objects_of(run, list)? {
+                if let Some(size) = object
+                    .size
+                    .filter(|size| *size <= AHEAD_SIZE_MAX.min(space))
+                {
+                    space -= size;
+                    wanted.push((run, object));
+                }
+            }
+        }
+
+        let thread_count = wanted.len().min(AHEAD_THREADS);
+        let wanted = Mutex::new(wanted.into_iter());
+        let fetch_next = || {
+            let (run, object) = wanted.lock().next()?;
+            self.fetch_once(run, &object, || Ok(downloader.clone()))
+                .ok()
+        };
+        thread::scope(|scope| {
+            for _ in 0..thread_count {
+                thread::Builder::new().spawn_scoped(scope, || while fetch_next().is_some() {})?;
+            }
+            Ok(())
+        })
+    }
+
     fn fetch_once(
         &self,
-        run: &Chunk,
+        run: &ChunkRun,
         object: &RemoteObject,
-        transfer: Transfer<'_>,
+        downloader: impl FnOnce() -> Result<Arc<Downloader>, InputError>,
     ) -> Result<Fetched, InputError> {
         let name = (run.job.account, object.url.clone(), object.version.clone());
         let place = {
@@ -194,8 +240,8 @@ impl Urls {
 
         self.files
             .check_space("the object needs", object.size.unwrap_or(0))?;
-        let command = self.download_command(run, object, transfer)?;
-        let mut download = Download::start(command, &self.gate, transfer)?;
+        let downloader = downloader()?;
+        let mut download = downloader.get(object, &run.has_ended);
         let (hash, length) = self.files.add_to_cache(run.inputs, &mut download)?;
         Ok(*known.insert(Fetched {
             hash,
@@ -204,109 +250,63 @@ impl Urls {
         }))
     }
 
-    fn download_command(
+    /// Returns the job's process, which is started if necessary.
+    fn downloader(
         &self,
         run: &Chunk,
-        object: &RemoteObject,
         transfer: Transfer<'_>,
-    ) -> Result<Command, InputError> {
+    ) -> Result<Arc<Downloader>, InputError> {
         if run.job.is_foreign {
             return Err("the job of another account does not get this worker's network".into());
         }
 
-        let size = object.size.map_or_default(|size| size.to_string());
+        let variables = self.variables_of(run, transfer);
+        let parts = variables
+            .iter()
+            .flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
+        let digest = content::hash_bytes(&Vec::from_iter(parts).join(&0));
+
+        let mut known = transfer.downloader.0.lock();
+        if let Some((_, downloader)) = known
+            .as_ref()
+            .filter(|(of, process)| *of == digest && process.is_running())
+        {
+            return Ok(downloader.clone());
+        }
+
         let mut command = subprocess::command("transfer");
-        command.args(["get", "-", &object.url, &object.version, &size]);
-        command.current_dir("/").env_clear();
-
-        let mut variables = BTreeMap::new();
-        for (name, value) in self.variables.for_job(&run.job) {
-            variables.insert(bytes_text(name), OsStr::from_bytes(value));
-        }
-        for (name, value) in &run.job.spec.command.environment {
-            variables.insert(bytes_text(name), OsStr::from_bytes(value));
-        }
-        for (name, value) in transfer.secrets {
-            variables.insert(name.clone(), OsStr::from_bytes(&value.0));
-        }
-
-        command.envs(variables.iter().filter(|(name, _)| is_for_transfers(name)));
-        command.env(STORES_VARIABLE, OsStr::from_bytes(&transfer.stores.0));
-
+        command
+            .arg("serve")
+            .current_dir("/")
+            .env_clear()
+            .envs(variables);
         let user = self.user_rules.user_of(&run.job);
         if let Some(user) = user.map_err(InputError::lasting)? {
             command.uid(user.ids.user).gid(user.ids.group);
         }
-        Ok(command)
-    }
-}
 
-/// Reads the bytes that a transfer process fetches. End of file is reported only if the process
-/// succeeded. Dropping this kills the process.
-struct Download {
-    child: Child,
-    stdout: ChildStdout,
-    has_run_ended: Arc<AtomicBool>,
-}
-
-impl Download {
-    fn start(
-        mut command: Command,
-        gate: &Mutex<()>,
-        transfer: Transfer<'_>,
-    ) -> Result<Self, InputError> {
-        command.stdin(Stdio::null());
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-
-        let gate = gate.lock();
-        let mut child = command.spawn().map_err(InputError::temporary)?;
-        drop(gate);
-
-        Ok(Self {
-            stdout: child.stdout.take().expect("it is a pipe"),
-            child,
-            has_run_ended: transfer.has_run_ended.clone(),
-        })
+        let downloader =
+            Downloader::start(&mut command, &self.gate).map_err(InputError::temporary)?;
+        Ok(known.insert((digest, Arc::new(downloader))).1.clone())
     }
 
-    fn finish(&mut self) -> io::Result<()> {
-        let printed = self.child.stderr.take().map(io::read_to_string);
-        let status = self.child.wait()?;
-        if status.success() {
-            return Ok(());
+    fn variables_of(&self, run: &Chunk, transfer: Transfer<'_>) -> BTreeMap<String, OsString> {
+        let mut variables = BTreeMap::new();
+        for (name, value) in self.variables.for_job(&run.job) {
+            variables.insert(bytes_text(name), OsStr::from_bytes(value).into());
+        }
+        for (name, value) in &run.job.spec.command.environment {
+            variables.insert(bytes_text(name), OsStr::from_bytes(value).into());
+        }
+        for (name, value) in transfer.secrets {
+            variables.insert(name.clone(), OsStr::from_bytes(&value.0).into());
         }
 
-        let printed = printed.and_then(Result::ok).unwrap_or_default();
-        let why = printed
-            .lines()
-            .last()
-            .map(|it| it.trim_start_matches("zg: "));
-        Err(io::Error::other(
-            why.map_or(status.to_string(), str::to_owned),
-        ))
-    }
-}
-
-impl Read for Download {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while !self.has_run_ended.load(Ordering::Relaxed) {
-            let mut pipe = [PollFd::new(&self.stdout, PollFlags::IN)];
-            if poll(&mut pipe, Some(&LOOK_INTERVAL))? == 0 {
-                continue;
-            }
-
-            return match self.stdout.read(buffer)? {
-                0 => self.finish().map(|()| 0),
-                count => Ok(count),
-            };
-        }
-        Err(io::Error::other("the run has ended"))
-    }
-}
-
-impl Drop for Download {
-    fn drop(&mut self) {
-        // An error means that the process has exited already.
-        let _ = self.child.kill().and_then(|()| self.child.wait());
+        variables.retain(|name, _| is_for_transfers(name));
+        variables.insert(
+            STORES_VARIABLE.into(),
+            OsStr::from_bytes(&transfer.stores.0).into(),
+        );
+        variables
     }
 }

@@ -114,6 +114,8 @@ impl SlotProcess {
             count: ends.len() as u32,
         };
         report.append_to(&mut frame);
-        descriptors::send(&self.link, &frame, ends)
+        descriptors::send(&self.link, &frame, ends)?;
+        self.tickets.wake_worker();
+        Ok(())
     }
 }

@@ -12,6 +12,7 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use wire::OutputStream;
 
 use crate::protocol::credentials::Credentials;
+use crate::protocol::outcome::SHORT_STREAM_SIZE_MAX;
 use crate::security::user::AsUser;
 
 /// Bytes per read: the usual capacity of a pipe.
@@ -76,6 +78,8 @@ struct Pipe {
     spool: Option<Spool>,
     /// A spool file is opened when the first bytes arrive.
     file: Option<File>,
+    /// Bytes that were read from the pipe, and are not in the file yet.
+    unstored: Vec<u8>,
     /// The user with whose rights the file is written, so that quotas apply and a set-user-id bit
     /// is cleared.
     user: Option<Credentials>,
@@ -172,6 +176,7 @@ impl Streams {
                 path,
             }),
             file: None,
+            unstored: Vec::new(),
             user: None,
         })
     }
@@ -187,6 +192,7 @@ impl Streams {
             reader,
             spool,
             file,
+            unstored: Vec::new(),
             user,
         })?;
         Ok(writer)
@@ -276,6 +282,33 @@ impl Streams {
         self.current.is_some()
     }
 
+    /// Returns the standard output and error of the current run, unless one of them is long. All
+    /// processes of the run must have ended. Output that is still in its pipe needs no file.
+    pub(crate) fn read_short(&mut self) -> Option<[Vec<u8>; 2]> {
+        if self.current.is_none() {
+            self.current = self.watched.lock().take();
+        }
+        let streams = self.current.as_mut()?;
+
+        let mut short = [Vec::new(), Vec::new()];
+        let mut unstored = 0;
+        for pipe in &mut streams.pipes {
+            let is_error = pipe.spool.as_ref()?.stream == OutputStream::Error;
+            short[usize::from(is_error)] = pipe.read_short(&mut self.buffer)?;
+            unstored += pipe.unstored.len() as u64;
+        }
+        (streams.overflow.is_none() && unstored <= streams.space).then_some(short)
+    }
+
+    /// Ends the current run after `read_short`, and empties its spool files.
+    pub(crate) fn discard(&mut self) -> io::Result<()> {
+        for pipe in self.current.iter().flat_map(|streams| &streams.pipes) {
+            pipe.file.iter().try_for_each(|file| file.set_len(0))?;
+        }
+        self.current = None;
+        Ok(())
+    }
+
     /// Stores the rest of the current run's output and closes its pipes. All processes of the run
     /// must have ended.
     pub(crate) fn end(&mut self) -> Option<Overflow> {
@@ -306,6 +339,11 @@ impl RunStreams {
         } = self;
         let mut has_more = false;
         for pipe in pipes {
+            let unstored = std::mem::take(&mut pipe.unstored);
+            if !unstored.is_empty() && overflow.is_none() {
+                *overflow = pipe.append(&unstored, space).err();
+            }
+
             let mut reads = 0;
             while reads < READS_MAX {
                 buffer.clear();
@@ -333,6 +371,32 @@ impl RunStreams {
 }
 
 impl Pipe {
+    /// Returns the bytes of the file and of the pipe, unless there are too many.
+    fn read_short(&mut self, buffer: &mut Vec<u8>) -> Option<Vec<u8>> {
+        let mut bytes = Vec::new();
+        if let Some(file) = &self.file {
+            let length = file.metadata().ok()?.len();
+            if length > SHORT_STREAM_SIZE_MAX {
+                return None;
+            }
+            bytes.resize(length as usize, 0);
+            file.read_exact_at(&mut bytes, 0).ok()?;
+        }
+
+        // A terminal, and a pipe in packet mode, return their content in several parts.
+        while (bytes.len() + self.unstored.len()) as u64 <= SHORT_STREAM_SIZE_MAX {
+            buffer.clear();
+            if let Ok(0) | Err(_) =
+                retry_on_intr(|| rustix::io::read(&self.reader, spare_capacity(buffer)))
+            {
+                bytes.extend(&self.unstored);
+                return Some(bytes);
+            }
+            self.unstored.extend(&*buffer);
+        }
+        None
+    }
+
     /// Appends as many bytes as the remaining limit `space` allows.
     fn append(&mut self, bytes: &[u8], space: &mut u64) -> Result<(), Overflow> {
         let space = if self.spool.is_some() {
@@ -361,7 +425,7 @@ impl Pipe {
     fn open(&mut self) -> io::Result<&File> {
         if let Some(Spool { path, .. }) = self.spool.as_ref().filter(|_| self.file.is_none()) {
             // Without a sandbox, a program may have put a FIFO there, which must not block.
-            let flags = OFlags::WRONLY
+            let flags = OFlags::RDWR
                 | OFlags::CREATE
                 | OFlags::NOFOLLOW
                 | OFlags::NONBLOCK
