@@ -1,6 +1,8 @@
 //! A leased chunk starts only with the leader's grant, and runs only while its lease lasts.
 
 use wire::gang::{GangPhase, GangStart, GangState, GangStates, MemberAddress, MemberEnd};
+use wire::job::WritableDirectories;
+use wire::path::UserPath;
 use wire::record::{ChunkItem, holding, records_bytes};
 use wire::{BootNonce, ChunkRange, Duration, FixedPart, Hash, LeaseReply, Message, NodeId, Record};
 use worker::core::{Event, HealthCheck, RunEnd};
@@ -151,6 +153,26 @@ fn the_loss_of_a_member_does_not_count_against_the_next_attempt() {
         sent.concat().contains("attempt 2: 0+1 requeued"),
         "{sent:?}"
     );
+}
+
+#[test]
+fn a_finished_chunk_that_may_write_to_a_shared_directory_does_not_wait_for_storage_forever() {
+    let mut worker = a_worker().build();
+    worker.spec.host.writable = Some(WritableDirectories {
+        paths: vec![UserPath::default()],
+    });
+    worker.wait(SECOND / 10);
+    worker.assign(1, job(1), 0, 1);
+    worker.tick();
+
+    let request = last_request(&worker);
+    reply(&mut worker, request, &[0]);
+    worker.exits(job(1), 0, RunEnd::Code(0));
+    worker.collected(job(1), 0, true);
+
+    health::check(&mut worker, HealthCheck::Storage, Some("no storage"));
+    let batches = health::wait(&mut worker, 32, true);
+    assert!(batches[0].contains("0+1 interrupted"), "{batches:?}");
 }
 
 #[test]

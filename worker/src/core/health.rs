@@ -153,7 +153,7 @@ fn has_waited_longer(run: &SlotRun, waited: Duration, now: Instant) -> bool {
     !run.is_ending() && now.since(run.started_at) <= waited * 2
 }
 
-/// False if a second run is forbidden, or would find the files of the first one.
+/// False if a second run is forbidden, or would certainly find the files of the first one.
 fn may_run_again(job: &WorkerJob) -> bool {
-    !job.runs_once && !job.freezes
+    !job.runs_once && !job.shares_paths
 }
