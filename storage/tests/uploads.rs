@@ -47,6 +47,27 @@ fn an_upload_ends_with_a_receipt() {
 }
 
 #[test]
+fn a_small_file_takes_one_message() {
+    let mut node = a_storage_node(limits(), &[]);
+    let orders = node.receives_payload(C, &begin(5, 7), 7);
+    assert_eq!(orders, ["#1 begin 1 length Some(7)", "#2 write 1 0+7"]);
+
+    assert_eq!(node.performed(1, DiskOutput::Begun), [""; 0]);
+    let written = node.performed(2, DiskOutput::Written { contiguous: 7 });
+    assert_eq!(written, ["#3 commit 1 length 7"]);
+
+    let done = node.performed(3, DiskOutput::Committed(sealed(7)));
+    assert_eq!(done, ["to 1: done 5 request 1005 length 7"]);
+}
+
+#[test]
+fn an_attached_part_of_a_file_is_ignored() {
+    let mut node = a_storage_node(limits(), &[]);
+    assert_eq!(node.receives_payload(C, &begin(5, 7), 6).len(), 1);
+    assert!(node.performed(1, DiskOutput::Begun)[0].contains("grant 5"));
+}
+
+#[test]
 fn a_stored_file_is_committed_without_uploading_it_again() {
     let mut node = a_storage_node(limits(), &[]);
     node.receives(C, &begin(5, 7));

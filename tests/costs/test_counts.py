@@ -243,8 +243,44 @@ def test_a_chunk_that_writes_a_file_takes_few_system_calls_and_requests(cluster,
         ann.ok(array)
 
     assert calls["clone"] == 200 and calls["mount"] < 20
+    assert calls["recvfrom"] + calls["sendto"] < 200 * 4
     assert calls.total() < 200 * 180
     assert fuse_reads(worker) - requests_before < 200 * 2
+
+
+@pytest.mark.slow
+@pytest.mark.kinds("rootless")
+def test_a_new_worker_takes_few_round_trips_for_many_hits_of_the_cache(cluster, ann):
+    ann.write({"data": "hello\n"})
+    sweep = "zg run --cache --array 1-200 --shell 'sleep 0.05; cat data'"
+    ann.ok(sweep)
+
+    with new_worker(cluster) as worker, far_away(worker) as traffic:
+        ann.ok(f"{sweep} --node {worker.name}", 200 * "hello\n")
+    assert traffic.round_trips <= 20
+
+
+@pytest.mark.slow
+@pytest.mark.kinds("rootless")
+def test_the_chunks_of_a_pipeline_get_their_inputs_together(cluster, ann):
+    ann.ok("zg run --name first --no-input --array 1-200 --shell 'echo $ZG_CHUNK > number'")
+
+    with new_worker(cluster) as worker, far_away(worker) as traffic:
+        stage = "--array 1-200 --input 'job:first.{#}/number' --keep-order -- cat number"
+        ann.ok(f"zg run --node {worker.name} {stage}", ann.ok("seq 200"))
+    assert traffic.content_round_trips <= 20
+
+
+@pytest.mark.slow
+@pytest.mark.kinds("rootless", "root")
+@pytest.mark.needs("strace")
+def test_a_project_below_tmp_is_mounted_once(cluster, ann, tmp_path):
+    array = "mkdir -p /tmp/project && cd /tmp/project && touch data && zg run --array 1-100 -- true"
+    ann.ok(array)
+
+    with system_calls(cluster.workers[0], tmp_path / "calls") as calls:
+        ann.ok(array)
+    assert calls["clone"] == 100 and calls["mount"] < 10
 
 
 @pytest.mark.ci

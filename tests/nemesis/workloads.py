@@ -33,6 +33,20 @@ def workspace(ann, name):
         assert read(ann, f"out/{chunk}/sum") == f"{digest(text)}  -\n"
 
 
+def short_chunks(ann, name):
+    """Slots run ranges of chunks. Each chunk lists what it finds, and leaves files behind."""
+    ann.ok("rm -rf out")
+    script = "ls -A /tmp $ZG_OUTPUT_DIR | grep mark; ls | grep mark; echo $ZG_CHUNK | tee mark"
+    ann.write({"job.sh": f"{script} /tmp/mark\n"})
+
+    numbers = range(1, 301)
+    run = f"zg run --name {name} {SMALL} --array 1-300 --keep-order --get out -- sh job.sh"
+    ann.ok(run, "".join(f"{number}\n" for number in numbers))
+
+    for number in numbers:
+        assert read(ann, f"out/{number:03}/mark") == f"{number}\n"
+
+
 def pipe(ann, name):
     """Input and output are streamed."""
     piece = "".join(f"{name} {number}\n" for number in range(5_000))
@@ -160,4 +174,4 @@ def shared(ann, name):
     return "moved" if attempts[0] != attempts[-1] else None
 
 
-WORKLOADS = [workspace, pipe, cache, gang, executor, random_output, checkpoint, shared]
+WORKLOADS = [workspace, short_chunks, pipe, cache, gang, executor, random_output, checkpoint, shared]

@@ -23,13 +23,12 @@ trap 'echo truncated; exit 0' TERM
 sleep 2
 sleep 1000 & wait
 """
-# Signals each process of the worker, the program first, as the shutdown of a machine may do.
-SHUT_DOWN = """below() { for child in $(pgrep -P $1); do below $child; echo $child; done; }
+# Signals each process of the worker slowly, in the order of their starts, as a shutdown does. The
+# worker comes last, so that only the slot process can tell what has ended the program.
+SHUT_DOWN = """below() { for child in $(pgrep -P $1); do echo $child; below $child; done; }
 supervisor=$(pgrep -f 'up-agent --supervis[e]')
-others=$(below $supervisor)
-kill $(pgrep -xf 'sh trapping.sh')
-sleep 0.05
-kill $others $supervisor 2> /dev/null
+worker=$(pgrep -P $supervisor)
+for process in $(below $worker) $worker $supervisor; do kill $process 2> /dev/null; sleep 0.05; done
 while pgrep -f 'up-agent --supervis[e]'; do sleep 0.1; done
 """
 

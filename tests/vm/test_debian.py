@@ -7,6 +7,7 @@ import pytest
 
 from debian import TIMEOUT, Debian, Session
 from lab import CommandFailed, until
+from lab.shutdowns import check_no_half_results
 
 pytestmark = pytest.mark.vm
 
@@ -221,6 +222,28 @@ def test_a_worker_under_nohup_survives_a_logout(debian, log_in):
     ann.ok("nohup zg join worker.invitation > log 2>&1 &")
 
     check_survives_logout(ann)
+
+
+@pytest.mark.parametrize("lingers", [False, True], ids=["in_session", "in_own_scope"])
+def test_no_stop_of_a_detached_worker_leaves_a_half_result(debian, log_in, lingers):
+    """The server is root's, so that it is still there to record a result."""
+    start_server(debian.root)
+    ann = log_in()
+    hand_invitation_to(ann)
+    if lingers:
+        debian.root.ok(f"loginctl enable-linger {ann.user}")
+
+    def start():
+        join = "ZG_KILL_MODE=detached setsid zg join worker.invitation > log 2>&1 &"
+        Session(debian, ann.user).ok(join)
+
+    stops = [
+        f"loginctl terminate-user {ann.user}",
+        f"systemctl stop user-$(id -u {ann.user}).slice",
+        f"pkill -u {ann.user}",
+        f"setpriv --reuid {ann.user} kill -- -1",
+    ]
+    check_no_half_results(debian.root, debian.root, ann.user, start, 2 * stops)
 
 
 def test_an_acknowledged_job_and_all_units_survive_a_power_cut(debian, log_in):

@@ -2,7 +2,7 @@
 
 use wire::gang::{GangPhase, GangStart, GangState, GangStates, MemberAddress, MemberEnd};
 use wire::job::WritableDirectories;
-use wire::path::UserPath;
+
 use wire::record::{ChunkItem, holding, records_bytes};
 use wire::{BootNonce, ChunkRange, Duration, FixedPart, Hash, LeaseReply, Message, NodeId, Record};
 use worker::core::{Event, HealthCheck, RunEnd};
@@ -159,7 +159,7 @@ fn the_loss_of_a_member_does_not_count_against_the_next_attempt() {
 fn a_finished_chunk_that_may_write_to_a_shared_directory_does_not_wait_for_storage_forever() {
     let mut worker = a_worker().build();
     worker.spec.host.writable = Some(WritableDirectories {
-        paths: vec![UserPath::default()],
+        paths: vec![b"/team".to_vec().into()],
     });
     worker.wait(SECOND / 10);
     worker.assign(1, job(1), 0, 1);

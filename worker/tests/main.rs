@@ -6,6 +6,7 @@ mod health;
 mod lease;
 mod life;
 mod neighbours;
+mod range;
 mod registration;
 mod result;
 mod saves;

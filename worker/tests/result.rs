@@ -334,16 +334,21 @@ fn unconfirmed_results_reduce_the_credit() {
 
 #[test]
 fn the_result_of_a_long_run_is_held_only_where_a_stop_may_signal_its_program() {
-    for holds_results in [false, true] {
+    for (holds_results, is_unsignaled) in [(false, false), (true, false), (true, true)] {
         let mut worker = a_worker()
             .with(|config| config.holds_results = holds_results)
             .build();
         worker.assign(1, job(J1), 0, 1);
         worker.wait_quietly(1_500 * MS);
+        if is_unsignaled {
+            let (_, run) = worker.runs[&(job(J1), 0)];
+            worker.step(Event::Unsignaled { run });
+        }
         worker.ends(job(J1), 0, RunEnd::Code(0));
 
         let has_result = |sent: Vec<String>| sent.iter().any(|it| it.starts_with("master: batch"));
-        assert_eq!(has_result(worker.tick()), !holds_results);
-        assert!(!holds_results || has_result(worker.wait(250 * MS)));
+        let is_held = holds_results && !is_unsignaled;
+        assert_eq!(has_result(worker.tick()), !is_held);
+        assert!(!is_held || has_result(worker.wait(250 * MS)));
     }
 }

@@ -39,8 +39,9 @@ macro_rules! test_at_both_levels {
     };
 }
 
-// It uses the macro above.
+// They use the macro above.
 mod packing;
+mod ranges;
 
 /// A slot in a sandbox, with a directory of inputs.
 struct Sandboxed {

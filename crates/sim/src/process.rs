@@ -173,6 +173,8 @@ pub struct RunJournal {
     pub leases: BTreeMap<RunNumber, Instant>,
     /// For each job, the longest list of workspace uploads that a worker has seen.
     pub uploads: BTreeMap<JobId, Vec<FileId>>,
+    /// Number of runs that slots have started by themselves.
+    pub appended_count: u64,
 }
 
 impl RunJournal {

@@ -15,6 +15,7 @@ mod needless_reruns;
 mod neighbours;
 mod plans;
 mod preemption;
+mod ranges;
 mod recovery;
 mod reservations;
 mod restores;

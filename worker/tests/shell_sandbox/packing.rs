@@ -5,7 +5,7 @@ use std::io::Cursor;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use sandbox::{
-    PackManifest, PackOrder, PackScope, PackedPlace, SLOT_DIRECTORIES, SlotReport,
+    PackManifest, PackOrder, PackScope, PackedPlace, RunInputs, SLOT_DIRECTORIES, SlotReport,
     slot_directory_mode,
 };
 use wire::SandboxLevel;
@@ -25,7 +25,7 @@ struct Packed {
 
 impl Sandboxed {
     /// Gives the slot's directories the modes that a worker gives them.
-    fn set_modes(&self) {
+    pub(super) fn set_modes(&self) {
         for name in [""].iter().chain(SLOT_DIRECTORIES) {
             let mode = Permissions::from_mode(slot_directory_mode(name));
             fs::set_permissions(self.dir.path("zg").join(name), mode).expect("set");
@@ -37,21 +37,26 @@ impl Sandboxed {
         self.run(start)
     }
 
-    /// Packs the results of the last run.
-    fn pack(&mut self) -> Packed {
-        let number = self.dir.runs;
-        let order = PackOrder {
+    pub(super) fn pack_order(&self, number: u64, inputs: RunInputs) -> PackOrder {
+        PackOrder {
             number,
             user: None,
             pack: self.path(&format!("{number}.pack")),
             links: self.path(&format!("{number}.links")),
             scope: PackScope::Results,
-            inputs: self.script_with_inputs("").files.inputs,
+            inputs,
             outputs: Default::default(),
             size_max: u64::MAX,
             free_bytes_min: 0,
             may_send: true,
-        };
+        }
+    }
+
+    /// Packs the results of the last run.
+    fn pack(&mut self) -> Packed {
+        let number = self.dir.runs;
+        let inputs = self.script_with_inputs("").files.inputs;
+        let order = self.pack_order(number, inputs);
         self.slot.pack(order).expect("short enough");
 
         let SlotReport::Packed { pack, is_reset, .. } = report(&mut self.slot) else {

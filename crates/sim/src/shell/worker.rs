@@ -3,6 +3,7 @@
 
 mod file_requests;
 mod members;
+mod ranges;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,10 +16,11 @@ use wire::{
     ToClient, WallTime,
 };
 use worker::core::{
-    Action, CoreConfig, Event, GpuSample, JobDetails, Parcel, RunEnd, ServerAddress, StartTrouble,
-    Take, Usage, Worker,
+    Action, CoreConfig, Event, GpuSample, JobDetails, Parcel, RunEnd, ServerAddress, SlotIndex,
+    StartTrouble, Take, Usage, Worker,
 };
 
+use self::ranges::SimSlot;
 use super::storage::GRACE_PERIOD;
 use crate::context::{SimSettings, TurnContext};
 use crate::network::{self, Host};
@@ -54,6 +56,9 @@ enum Delayed {
     },
     Staged {
         job: JobId,
+    },
+    Reports {
+        slot: SlotIndex,
     },
     /// A run that is waiting for an upload repeats its file request.
     Ask {
@@ -108,6 +113,9 @@ pub struct WorkerShell {
     identity: SimSettings,
     jobs: BTreeMap<JobId, JobDetails>,
     programs: BTreeMap<u64, SimProgram>,
+    slots: BTreeMap<SlotIndex, SimSlot>,
+    /// The last run whose outputs its slot has collected.
+    reset_run: Option<u64>,
     /// The resources that each run uses, from its start until its program has ended.
     pub uses: BTreeMap<u64, SimUse>,
     /// The runs whose last start has failed.
@@ -175,6 +183,8 @@ impl WorkerShell {
             identity: identity.clone(),
             jobs: BTreeMap::new(),
             programs: BTreeMap::new(),
+            slots: BTreeMap::new(),
+            reset_run: None,
             uses: BTreeMap::new(),
             unstarted: BTreeMap::new(),
             delayed: BTreeMap::new(),
@@ -235,6 +245,7 @@ impl WorkerShell {
                 self.step(Event::Collected { run, is_kept }, context)
             }
             Delayed::Staged { job } => self.step(Event::Staged { job }, context),
+            Delayed::Reports { slot } => self.deliver_reports(slot, context),
             Delayed::Ask { run } => self.ask(run, context),
         }
     }
@@ -374,7 +385,7 @@ impl WorkerShell {
                 job,
                 chunk,
                 attempt,
-                slot: _,
+                slot,
                 memory,
                 cpus: _,
                 cpus_milli,
@@ -382,6 +393,7 @@ impl WorkerShell {
                 lease_end,
                 gang,
             } => {
+                self.slots.insert(slot, SimSlot::new(job, run));
                 let member = gang.map(|gang| SimMember {
                     secret: gang.secret,
                     rank: gang.rank,
@@ -420,6 +432,8 @@ impl WorkerShell {
                     context,
                 );
             }
+            Action::Append { slot, runs } => self.append(slot, runs, context),
+            Action::Recall { slot } => self.recall(slot, context),
             Action::Renew {
                 run,
                 lease_end,
@@ -430,6 +444,7 @@ impl WorkerShell {
                     .unstarted
                     .remove(&run)
                     .expect("only a failed start is retried");
+
                 self.try_start(run, start, context);
             }
             Action::Clean { .. } | Action::Evict { .. } => {
@@ -513,11 +528,17 @@ impl WorkerShell {
                 false
             }
         };
+        if self.reset_run == Some(run) {
+            return self.step(Event::Collected { run, is_kept }, context);
+        }
         self.delay(20, 500, Delayed::Collected { run, is_kept }, context);
     }
 
     fn save(&mut self, run: u64, save: u64, context: &mut TurnContext<'_>) {
-        let job = self.programs[&run].job;
+        // The run may have ended without a report yet.
+        let Some(&SimProgram { job, .. }) = self.programs.get(&run) else {
+            return;
+        };
         let written = format!("job {job} so far: {:?}\n", context.now);
         self.kept.insert(save, written.into_bytes());
         self.upload_queue.push_back((job, save));
@@ -549,14 +570,8 @@ impl WorkerShell {
             format!("cannot start run {run}: {trouble:?}")
         });
         self.unstarted.insert(run, start);
-        self.step(
-            Event::StartFailed {
-                run,
-                trouble,
-                at: WallTime(context.wall.0),
-            },
-            context,
-        );
+        let at = WallTime(context.wall.0);
+        self.report_end(run, Event::StartFailed { run, trouble, at }, false, context);
     }
 
     fn start_program(&mut self, run: u64, start: SimStart, context: &mut TurnContext<'_>) {
@@ -671,19 +686,24 @@ impl WorkerShell {
             )
         });
         let duration_us = context.now.since(program.started_at).as_micros() as u64;
-        self.programs.remove(&run);
+        let program = self.programs.remove(&run).expect("found above");
+        let is_reset = ending == Ending::Succeeded && self.resets_slot(&program, context);
+
         let usage = Usage {
             duration_us,
             cpu_us: duration_us,
             max_rss_kib: 1_000,
         };
-        self.step(
+        let at = WallTime(context.wall.0);
+        self.report_end(
+            run,
             Event::Exited {
                 run,
                 end,
                 usage,
-                at: WallTime(context.wall.0),
+                at,
             },
+            is_reset,
             context,
         );
     }

@@ -483,6 +483,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }],
     },
     Mutant {
+        bug: "a retract does not wait for the slots that run ranges",
+        scenario: "ranges::a_drained_worker_gives_back_only_what_its_slots_have_not_started",
+        symptom: "the queue and the ranges disagree",
+        edits: &[Edit {
+            directory: WORKER,
+            code: "self.defer(from, frame, &message, actions)",
+            replacement: "!BUG && CODE",
+        }],
+    },
+    Mutant {
         bug: "accounts are ordered by what they hold now, regardless of their recent usage",
         scenario: "fairness::accounts_get_their_shares_through_take_overs_and_restarts",
         symptom: "differ by more than",
