@@ -176,7 +176,7 @@ impl Cache {
         count
     }
 
-    /// Copies a file that this worker has uploaded, unless it can be read in place or there is not
+    /// Copies a file that this worker has uploaded, unless this machine stores it or there is not
     /// enough disk space. Like a fetched file, it is verified and not synced.
     pub(crate) fn keep_upload(
         &self,
@@ -186,7 +186,7 @@ impl Cache {
     ) -> io::Result<()> {
         let length = outline.length();
         if self.store.have(file)
-            || self.store.can_borrow(file, length)
+            || self.store.is_on_machine(file, length)
             || !self.make_space_for_upload(length)
         {
             return Ok(());

@@ -88,8 +88,8 @@ impl Store {
         let _ = self.cache_shared.lenders.set(lenders);
     }
 
-    /// Returns true if the file can be read in place from a store on this machine.
-    pub fn can_borrow(&self, file: FileId, length: u64) -> bool {
+    /// Returns true if a store on this machine has the file.
+    pub fn is_on_machine(&self, file: FileId, length: u64) -> bool {
         self.cache_shared.lent(file, length).is_some()
     }
 

@@ -86,9 +86,9 @@ pub(super) struct CacheShared {
 }
 
 impl CacheShared {
-    /// Returns the path from which this file can be borrowed.
+    /// Returns the path at which a store on this machine has this file.
     pub(super) fn lent(&self, file: FileId, length: u64) -> Option<PathBuf> {
-        let lenders = self.lenders.get().filter(|_| length >= BORROWED_SIZE_MIN)?;
+        let lenders = self.lenders.get()?;
         let has_file = |path: &PathBuf| {
             fs::symlink_metadata(path).is_ok_and(|it| it.is_file() && it.len() == length)
         };
@@ -241,7 +241,11 @@ impl Cached {
         if state.location != Location::Partial || state.stamp.is_some() {
             return Ok(state.location == Location::Borrowed);
         }
-        let Some(path) = self.shared.lent(self.file, self.length) else {
+        let is_large = self.length >= BORROWED_SIZE_MIN;
+        let Some(path) = is_large
+            .then(|| self.shared.lent(self.file, self.length))
+            .flatten()
+        else {
             return Ok(false);
         };
         let outline = fs::read(path.with_extension("out")).unwrap_or_default();

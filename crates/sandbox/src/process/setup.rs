@@ -16,6 +16,10 @@ use crate::tickets::Tickets;
 /// Niceness of programs relative to the worker, so that busy slots do not delay heartbeats.
 const NICENESS: i32 = 5;
 
+/// Free memory that the process keeps for the next pack, in bytes.
+#[cfg(target_env = "gnu")]
+const KEPT_HEAP_SIZE: i32 = 2 << 20;
+
 /// Size of the read buffer in bytes, enough for the runs that are typically appended at once.
 pub(crate) const READ_SIZE: usize = 64 * 1024;
 
@@ -79,6 +83,14 @@ pub(crate) fn prepare() -> io::Result<(UnixStream, Tickets)> {
             std::ptr::null::<libc::c_char>(),
         )
     };
+    // By default, glibc returns the memory of each pack to the system, and faults it in again.
+    // SAFETY: the calls only change settings of the allocator, and no other thread exists yet.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::mallopt(libc::M_MMAP_THRESHOLD, KEPT_HEAP_SIZE / 2);
+        libc::mallopt(libc::M_TRIM_THRESHOLD, KEPT_HEAP_SIZE);
+    }
+
     // A working directory would keep its file system from being unmounted.
     chdir(c"/")?;
 
