@@ -21,6 +21,9 @@ use wire::{ChunkState, ErrorCode, FileAddress, OutputStream};
 use crate::ui::label::LineLabel;
 use crate::ui::{tail, wait};
 
+/// Number of chunks whose states `--follow` asks for at once.
+const REFRESHED_COUNT: u32 = 256;
+
 /// Print the output of chunks, including running ones
 #[derive(Args)]
 pub struct LogsCommand {
@@ -47,7 +50,9 @@ impl LogsCommand {
         let live = Streams::new(connection.cluster());
         let mut exit = 0;
         for part in select(connection, &self.chunks.0, options.label)? {
-            let SelectedRows { job, chunks, .. } = part;
+            let SelectedRows {
+                job, mut chunks, ..
+            } = part;
             record_output(job.job);
             let labels = Labels {
                 table: options.label.then_some(part.table),
@@ -57,18 +62,25 @@ impl LogsCommand {
                 survive_outages(connection, output, job.number);
             }
 
-            let is_stored = |chunk: &ChunkRecord| options.is_stored(chunk);
-            for chunks_alike in chunks.chunk_by(|one, next| is_stored(one) && is_stored(next)) {
-                let chunk = &chunks_alike[0];
-                if is_stored(chunk) {
-                    print_stored(connection, &job, chunks_alike, options, &labels)?;
-                    continue;
+            let is_single = chunks.len() == 1;
+            let mut rest = &mut chunks[..];
+            loop {
+                let stored_count = rest
+                    .iter()
+                    .take_while(|chunk| options.is_stored(chunk))
+                    .count();
+                let stored = rest.split_off_mut(..stored_count).expect("counted above");
+                if !stored.is_empty() {
+                    print_stored(connection, &job, stored, options, &labels)?;
                 }
+                let Some(chunk) = rest.split_off_first_mut() else {
+                    break;
+                };
 
                 // A running chunk may be listed as waiting, because masters track only the first
                 // thousand running ranges. So if only one chunk is selected, try to read its output
                 // even if it is listed as waiting.
-                if options.follow || chunks.len() == 1 || chunk.state == ChunkState::Running {
+                if options.follow || is_single || chunk.state == ChunkState::Running {
                     let mut streams = options.streams(&labels, job.array.number(chunk.chunk));
                     let code = if options.follow {
                         follow(connection, &live, &job, chunk.chunk, &mut streams)?
@@ -80,10 +92,32 @@ impl LogsCommand {
                         label.finish(to).map_err(ReadError::Output)?;
                     }
                 }
+
+                if options.follow {
+                    refresh(connection, &job, rest)?;
+                }
             }
         }
         Ok(exit)
     }
+}
+
+/// Updates the first of these chunks, so that those which have ended meanwhile are read together.
+fn refresh(
+    connection: &mut Connection,
+    job: &JobRecord,
+    chunks: &mut [ChunkRecord],
+) -> Result<(), Failure> {
+    let Some(first) = chunks.first() else {
+        return Ok(());
+    };
+
+    for record in connection.chunks_from(job.job, first.chunk, REFRESHED_COUNT)? {
+        if let Ok(index) = chunks.binary_search_by_key(&record.chunk, |chunk| chunk.chunk) {
+            chunks[index] = record;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the selected chunks. Their tables are read only if they are needed.
