@@ -61,7 +61,7 @@ def cache(ann: Person, rounds: int) -> Iterator[Result]:
     numbers = itertools.count()
 
     def cpu_seconds_of_new(person: Person, line: str) -> float:
-        return cpu_seconds_of(person, f"{line}' # {next(numbers)}'")
+        return float(cpu_seconds_of(person, f"{line}' # {next(numbers)}'"))
 
     work = "CPU time: 1,000 misses of the cache; baseline: no cache"
     yield compare(work, ann, lines, rounds, measure=cpu_seconds_of_new)
@@ -82,7 +82,7 @@ def objects(ann: Person, rounds: int) -> Iterator[Result]:
     def seconds_of_new(person: Person, line: str) -> float:
         run = next(runs)
         store.write({f"{run}/{it}": f"{run:3} {it:3}\n" * 500 for it in range(OBJECTS)})
-        return seconds_of(person, line.replace("RUN", str(run)))
+        return float(seconds_of(person, line.replace("RUN", str(run))))
 
     rclone = f"{ann.machine.directory}/software/bin/rclone"
     lines = {

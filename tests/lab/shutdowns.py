@@ -12,10 +12,7 @@ ARRAY = f"""zg submit --name trapping --no-input --array 1-{CHUNKS} --cpus 0.1 -
     --crash-limit 100 --shell "trap 'exit 0' TERM; sleep 100000 & wait"
 """
 # A signaled process then reacts before the next one is signaled, which is the worst case.
-PREFER = """for thread in $(pgrep --lightweight -u {user} '^(sh|sleep|zg-slot)$'); do
-    chrt --fifo --pid 1 $thread
-done
-"""
+PREFER = "pgrep -u {user} -f '^zg-worker slot|^[^ ]*sh .*trap' | xargs -n1 chrt --fifo --pid 1"
 
 
 def check_no_half_results(client, root, user, start, stops):

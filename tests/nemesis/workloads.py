@@ -174,4 +174,14 @@ def shared(ann, name):
     return "moved" if attempts[0] != attempts[-1] else None
 
 
-WORKLOADS = [workspace, short_chunks, pipe, cache, gang, executor, random_output, checkpoint, shared]
+WORKLOADS = [
+    workspace,
+    short_chunks,
+    pipe,
+    cache,
+    gang,
+    executor,
+    random_output,
+    checkpoint,
+    shared,
+]

@@ -88,6 +88,7 @@ def real_slurm(more_settings="", accounts=("lab",), names=ONE_NODE):
             {
                 "slurm.conf": SLURM.format(**values) + more_settings,
                 "slurmdbd.conf": ACCOUNTING.format(**values),
+                "cgroup.conf": "CgroupPlugin=cgroup/v1\n",
                 "gres.conf": f"Name=gpu File={root.home}/gpu[0-1] Flags=nvidia_gpu_env\n",
             }
         )

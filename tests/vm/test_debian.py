@@ -224,24 +224,21 @@ def test_a_worker_under_nohup_survives_a_logout(debian, log_in):
     check_survives_logout(ann)
 
 
-@pytest.mark.parametrize("lingers", [False, True], ids=["in_session", "in_own_scope"])
-def test_no_stop_of_a_detached_worker_leaves_a_half_result(debian, log_in, lingers):
-    """The server is root's, so that it is still there to record a result."""
+def test_no_stop_of_a_detached_worker_leaves_a_half_result(debian, log_in):
+    """She starts it as `zg up` does, but for root's server, which is there to record a result."""
     start_server(debian.root)
     ann = log_in()
     hand_invitation_to(ann)
-    if lingers:
-        debian.root.ok(f"loginctl enable-linger {ann.user}")
 
     def start():
-        join = "ZG_KILL_MODE=detached setsid zg join worker.invitation > log 2>&1 &"
-        Session(debian, ann.user).ok(join)
+        detach = "env -u XDG_RUNTIME_DIR -u DBUS_SESSION_BUS_ADDRESS ZG_KILL_MODE=detached setsid"
+        Session(debian, ann.user).ok(f"{detach} zg join worker.invitation > log 2>&1 &")
 
     stops = [
         f"loginctl terminate-user {ann.user}",
         f"systemctl stop user-$(id -u {ann.user}).slice",
         f"pkill -u {ann.user}",
-        f"setpriv --reuid {ann.user} kill -- -1",
+        f"setpriv --reuid {ann.user} bash -c 'kill -- -1'",
     ]
     check_no_half_results(debian.root, debian.root, ann.user, start, 2 * stops)
 

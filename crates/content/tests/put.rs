@@ -235,7 +235,8 @@ fn an_upload_starts_over_if_a_late_commit_ends_it() {
 fn a_busy_receiver_is_asked_again_after_a_pause() {
     let now = Instant(0);
     let mut put = a_put(1);
-    assert_eq!(sent(&mut put, now), ["begin"]);
+    // Only the first `put_begin` has the file attached.
+    assert_eq!(sent(&mut put, now), ["0+1"]);
     refuse(&mut put, Kind::PutBegin, ErrorCode::Busy, now).expect("not fatal");
     assert_eq!(sent(&mut put, now), [""; 0]);
     assert_eq!(put.next_deadline(), Some(now + Duration::from_millis(50)));

@@ -180,12 +180,14 @@ fn request_for_a_higher_attempt_confirms_a_failure() {
 fn an_upload_survives_a_restart_of_the_storage_node() {
     let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
-    // The first `put_begin` arrives only after the restart. The worker sends a second one
-    // meanwhile.
-    let is_first = Cell::new(true);
-    let late = cluster.world.hold(move |envelope| {
-        let is_begin = envelope.frames[0][0] == Kind::PutBegin as u8;
-        (envelope.from, envelope.to) == (w1, STORAGE) && is_begin && is_first.replace(false)
+    // The first `put_begin`, which has the file attached, is lost. The second one arrives only after
+    // the restart. The worker sends a third one meanwhile.
+    let [_, late] = [(); 2].map(|()| {
+        let is_first = Cell::new(true);
+        cluster.world.hold(move |envelope| {
+            let is_begin = envelope.frames[0][0] == Kind::PutBegin as u8;
+            (envelope.from, envelope.to) == (w1, STORAGE) && is_begin && is_first.replace(false)
+        })
     });
     let commits = cluster.hold(w1, STORAGE, Kind::PutCommit);
     let job = cluster.submit(JobPlan::new(
