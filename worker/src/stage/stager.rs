@@ -279,7 +279,8 @@ impl Stager {
             runs.push(run);
         }
 
-        self.results.fetch_ahead(&runs, &staged.result_chunks)?;
+        let chunks = Vec::from_iter(runs.iter().map(|run| &**run));
+        self.results.fetch_ahead(&chunks, &staged.result_chunks)?;
 
         // A run that has an earlier result probably needs no objects.
         let mut earlier = Vec::new();
@@ -287,7 +288,7 @@ impl Stager {
         for run in &runs {
             match self.earlier_result(run)? {
                 Some(bundle) => earlier.push(bundle),
-                None => new.push(run),
+                None => new.push(&**run),
             }
         }
         self.reuse.fetch_records(&earlier)?;
@@ -348,6 +349,7 @@ impl Stager {
             secrets: &secrets,
             stores: &stores,
             downloader: &staged.downloader,
+            has_run_ended: &run.has_ended,
         };
         files.extend(self.urls.fetch_objects(&run, &staged.objects, transfer)?);
         if run.job.spec.is_transfer() {

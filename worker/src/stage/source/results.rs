@@ -26,7 +26,7 @@ use crate::core::JobDetails;
 use crate::mount::fetcher::InputError;
 use crate::mount::listing::{Listing, OutputScope, PAGE_CHUNKS, Placed, ended_ns, outputs_of_each};
 use crate::plan::chunk::Chunk;
-use crate::stage::chunk_run::ChunkRun;
+
 use crate::stage::input_file::{InputFile, stored_input};
 use crate::stage::masters::MasterQueries;
 use crate::stage::records::ChunkRecords;
@@ -104,7 +104,7 @@ impl JobResults {
     /// Fetches the records and the indexes of the single chunks that these runs of one job select.
     pub(crate) fn fetch_ahead(
         &self,
-        runs: &[ChunkRun],
+        runs: &[&Chunk],
         known: &KnownChunks,
     ) -> Result<(), InputError> {
         let inputs = runs

@@ -11,6 +11,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::thread;
 
 use job::store::{STORES_VARIABLE, secret_name, store_line};
@@ -28,7 +29,7 @@ use crate::host::subprocess;
 use crate::host::user::UserRules;
 use crate::mount::fetcher::{FileCache, InputError};
 use crate::plan::chunk::Chunk;
-use crate::stage::chunk_run::ChunkRun;
+
 use crate::stage::input_file::{InputFile, stored_input};
 use crate::stage::stored_files::StoredFiles;
 use downloader::Downloader;
@@ -69,6 +70,7 @@ pub(crate) struct Transfer<'a> {
     /// The result of `take_stores`.
     pub(crate) stores: &'a SecretValue,
     pub(crate) downloader: &'a JobDownloader,
+    pub(crate) has_run_ended: &'a AtomicBool,
 }
 
 /// The URLs among the inputs of a run's row.
@@ -151,7 +153,7 @@ impl Urls {
 
     pub(crate) fn fetch_objects(
         &self,
-        run: &ChunkRun,
+        run: &Chunk,
         list: &ObjectList,
         transfer: Transfer<'_>,
     ) -> Result<Vec<InputFile>, InputError> {
@@ -161,7 +163,8 @@ impl Urls {
                 check_path(&to).map_err(InputError::lasting)?;
             }
             let downloader = || self.downloader(run, transfer);
-            let Fetched { hash, length, .. } = self.fetch_once(run, &object, downloader)?;
+            let Fetched { hash, length, .. } =
+                self.fetch_once(run, &object, transfer.has_run_ended, downloader)?;
             files.push(InputFile::of_cached(hash, length, place_of(&to)));
         }
         Ok(files)
@@ -170,7 +173,7 @@ impl Urls {
     /// Fetches the small objects of these runs, unless the job has no process yet.
     pub(crate) fn fetch_ahead(
         &self,
-        runs: &[&ChunkRun],
+        runs: &[&Chunk],
         list: &ObjectList,
         downloader: &JobDownloader,
     ) -> Result<(), InputError> {
@@ -196,8 +199,10 @@ impl Urls {
         let wanted = Mutex::new(wanted.into_iter());
         let fetch_next = || {
             let (run, object) = wanted.lock().next()?;
-            self.fetch_once(run, &object, || Ok(downloader.clone()))
-                .ok()
+            self.fetch_once(run, &object, &AtomicBool::new(false), || {
+                Ok(downloader.clone())
+            })
+            .ok()
         };
         thread::scope(|scope| {
             for _ in 0..thread_count {
@@ -209,8 +214,9 @@ impl Urls {
 
     fn fetch_once(
         &self,
-        run: &ChunkRun,
+        run: &Chunk,
         object: &RemoteObject,
+        has_run_ended: &AtomicBool,
         downloader: impl FnOnce() -> Result<Arc<Downloader>, InputError>,
     ) -> Result<Fetched, InputError> {
         let name = (run.job.account, object.url.clone(), object.version.clone());
@@ -241,7 +247,7 @@ impl Urls {
         self.files
             .check_space("the object needs", object.size.unwrap_or(0))?;
         let downloader = downloader()?;
-        let mut download = downloader.get(object, &run.has_ended);
+        let mut download = downloader.get(object, has_run_ended);
         let (hash, length) = self.files.add_to_cache(run.inputs, &mut download)?;
         Ok(*known.insert(Fetched {
             hash,
