@@ -25,17 +25,23 @@ const GATHER_TIME_MAX: Duration = Duration::from_millis(50);
 /// a job with few chunks hardly waits.
 const GATHER_SHARE: u32 = 4;
 
+/// Time without an upload after which a job counts as new.
+const IDLE_TIME_MAX: Duration = Duration::from_secs(1);
+
 /// Consecutive uploads for one job.
-#[derive(Clone, Copy)]
 struct UploadSeries {
-    job: JobId,
     first_at: Instant,
     last_at: Instant,
+    /// The outputs for the next upload, and their size in bytes.
+    batch: Batch,
+    size: u64,
 }
 
 impl UploadSeries {
-    fn next_at(self) -> Instant {
-        self.last_at + (self.last_at.since(self.first_at) / GATHER_SHARE).min(GATHER_TIME_MAX)
+    /// When the next upload is due. `None` without outputs.
+    fn next_at(&self) -> Option<Instant> {
+        let pause = (self.last_at.since(self.first_at) / GATHER_SHARE).min(GATHER_TIME_MAX);
+        (!self.batch.is_empty()).then(|| self.last_at + pause)
     }
 }
 
@@ -48,7 +54,7 @@ pub(crate) enum UploadOrder {
 
 struct Gatherer {
     orders: Receiver<UploadOrder>,
-    series: Option<UploadSeries>,
+    series: BTreeMap<JobId, UploadSeries>,
     clock: Clock,
     uploaders: Vec<Sender<Batch>>,
     /// The positions of the uploaders without a batch.
@@ -73,7 +79,7 @@ pub(super) fn start(new_uploader: impl Fn(usize) -> Uploader) -> io::Result<Orde
     let (orders, waiting) = channel::to_helper(ORDERS_MAX);
     let mut gatherer = Gatherer {
         orders: waiting,
-        series: None,
+        series: BTreeMap::new(),
         clock: Clock::new(),
         uploaders,
         idle: (0..UPLOADERS).collect(),
@@ -85,24 +91,67 @@ pub(super) fn start(new_uploader: impl Fn(usize) -> Uploader) -> io::Result<Orde
 }
 
 impl Gatherer {
-    /// Passes the next outputs to uploaders. Returns `None` if the worker is stopping.
+    /// Takes the next orders, and passes on what is due. Returns `None` if the worker is stopping.
     fn pass_on(&mut self) -> Option<()> {
-        let UploadOrder::Upload(first) = self.orders.recv().ok()? else {
-            return Some(());
+        let first = match self.series.values().filter_map(UploadSeries::next_at).min() {
+            Some(due) => self.orders.recv_timeout(due.since(self.clock.now())).ok(),
+            None => Some(self.orders.recv().ok()?),
         };
         self.wait_for_uploader()?;
 
-        let mut jobs = BTreeMap::<JobId, Batch>::new();
-        for outputs in self.gather(first) {
-            jobs.entry(outputs.run.job.id).or_default().push(outputs);
+        let mut is_flushed = false;
+        let others = Vec::from_iter(self.orders.try_iter().take(ORDERS_MAX));
+        for order in first.into_iter().chain(others) {
+            match order {
+                UploadOrder::Upload(outputs) => self.add(outputs)?,
+                UploadOrder::Flush => is_flushed = true,
+            }
         }
-        for batch in jobs.into_values() {
-            self.wait_for_uploader()?;
-            // The first ones are preferred, so that the others seldom need a connection.
-            let position = self.idle.pop_first().expect("one is idle");
-            self.uploaders[position].send(batch).ok()?;
+
+        let now = self.clock.now();
+        for job in Vec::from_iter(self.series.keys().copied()) {
+            if self.series[&job]
+                .next_at()
+                .is_some_and(|due| is_flushed || due <= now)
+            {
+                self.upload(job)?;
+            }
+        }
+        self.series.retain(|_, series| {
+            !series.batch.is_empty() || now.since(series.last_at) < IDLE_TIME_MAX
+        });
+        Some(())
+    }
+
+    fn add(&mut self, outputs: Arc<RunOutputs>) -> Option<()> {
+        let job = outputs.run.job.id;
+        let now = self.clock.now();
+        let series = self.series.entry(job).or_insert(UploadSeries {
+            first_at: now,
+            last_at: now,
+            batch: Batch::new(),
+            size: 0,
+        });
+
+        series.size = series.size.saturating_add(outputs.size());
+        series.batch.push(outputs);
+        if series.size >= FILE_SIZE_MIN {
+            self.upload(job)?;
         }
         Some(())
+    }
+
+    fn upload(&mut self, job: JobId) -> Option<()> {
+        self.wait_for_uploader()?;
+        let series = self.series.get_mut(&job).expect("the caller has it");
+        series.last_at = self.clock.now();
+        series.size = 0;
+
+        // The first ones are preferred, so that the others seldom need a connection.
+        let position = self.idle.pop_first().expect("one is idle");
+        self.uploaders[position]
+            .send(std::mem::take(&mut series.batch))
+            .ok()
     }
 
     fn wait_for_uploader(&mut self) -> Option<()> {
@@ -111,37 +160,5 @@ impl Gatherer {
             self.idle.insert(self.freed.recv().ok()?);
         }
         Some(())
-    }
-
-    /// Returns `first` and the outputs that follow it until the next upload is due.
-    fn gather(&mut self, first: Arc<RunOutputs>) -> Batch {
-        let job = first.run.job.id;
-        let series = self.series.filter(|series| series.job == job);
-        let due = series.map_or(Instant(0), UploadSeries::next_at);
-
-        let mut size = first.size();
-        let mut gathered = vec![first];
-        while size < FILE_SIZE_MIN {
-            let timeout = due.since(self.clock.now());
-            let Ok(UploadOrder::Upload(outputs)) = self.orders.recv_timeout(timeout) else {
-                break;
-            };
-
-            let is_of_other = outputs.run.job.id != job;
-            size = size.saturating_add(outputs.size());
-            gathered.push(outputs);
-            if is_of_other && !timeout.is_zero() || gathered.len() == ORDERS_MAX {
-                break;
-            }
-        }
-
-        let last_at = self.clock.now();
-        let first_at = series.map_or(last_at, |series| series.first_at);
-        self.series = Some(UploadSeries {
-            job,
-            first_at,
-            last_at,
-        });
-        gathered
     }
 }
