@@ -276,6 +276,7 @@ impl Worker {
             held_until: None,
             result: None,
             keyed: None,
+            is_appended: queued.is_appended,
             is_alone: false,
             is_reset: false,
             is_unsignaled: false,
@@ -632,8 +633,13 @@ impl Worker {
         known.running -= 1;
         // A member's failure is weak evidence of a problem with its worker, so it is not counted.
         if known.seed_peer.is_none() && !known.shape.is_self_test() && !known.shape.has_members() {
-            self.streaks
-                .on_ended(known.need.account, &ended_run, &self.slots, now);
+            self.streaks.on_ended(
+                known.need.account,
+                &ended_run,
+                &self.slots,
+                self.last_run,
+                now,
+            );
             if next.is_none() && self.streaks.is_failing(known.need.account, job) {
                 // No prefetched chunk takes over the run's resources.
                 known.holding -= 1;

@@ -60,6 +60,8 @@ pub(super) struct SlotRun {
     pub(super) result: Option<ChunkResult>,
     /// The run's cache key, if its job is cached.
     pub(super) keyed: Option<KeyedRun>,
+    /// True if its slot has started the run by itself.
+    pub(super) is_appended: bool,
     /// True if no further chunks are appended to the run.
     pub(super) is_alone: bool,
     /// See `Event::SlotReset`.

@@ -35,6 +35,8 @@ struct Streak {
     failures: Vec<StreakFailure>,
     /// The number of the run that failed first.
     first_run: u64,
+    /// The highest run number at that time. Appended runs up to it may have started earlier.
+    last_appended: u64,
     /// True if a run that started between the first and the last failed one has outlived them.
     has_gap: bool,
     last_at: Instant,
@@ -52,6 +54,7 @@ impl Streaks {
         account: AccountId,
         run: &SlotRun,
         slots: &Slots,
+        last_run: u64,
         now: Instant,
     ) {
         let Some(result) = run.result.filter(|result| !result.is_reused()) else {
@@ -72,7 +75,7 @@ impl Streaks {
         if result.cause == Cause::None {
             self.on_success(account, run);
         } else if !is_cut_short && !has_used_its_time {
-            self.on_failure(account, run, slots, now);
+            self.on_failure(account, run, slots, last_run, now);
         }
     }
 
@@ -81,7 +84,9 @@ impl Streaks {
             return;
         };
         let is_doubtful = streak.has_gap && !fails_account(&streak.failures);
-        if run.run < streak.first_run && !is_doubtful {
+        let is_earlier =
+            run.run < streak.first_run || run.is_appended && run.run <= streak.last_appended;
+        if is_earlier && !is_doubtful {
             return;
         }
 
@@ -94,10 +99,18 @@ impl Streaks {
         }
     }
 
-    fn on_failure(&mut self, account: AccountId, run: &SlotRun, slots: &Slots, now: Instant) {
+    fn on_failure(
+        &mut self,
+        account: AccountId,
+        run: &SlotRun,
+        slots: &Slots,
+        last_run: u64,
+        now: Instant,
+    ) {
         let streak = self.by_account.entry(account).or_default();
         if streak.failures.iter().all(|failure| failure.is_excused) {
             streak.first_run = run.run;
+            streak.last_appended = last_run;
         }
         streak.has_gap = slots.runs().any(|(_, other)| {
             (streak.first_run..run.run).contains(&other.run)
