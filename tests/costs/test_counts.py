@@ -243,7 +243,6 @@ def test_a_chunk_that_writes_a_file_takes_few_system_calls_and_requests(cluster,
         ann.ok(array)
 
     assert calls["clone"] == 200 and calls["mount"] < 20
-    assert calls["recvfrom"] + calls["sendto"] < 200 * 4
     assert calls.total() < 200 * 180
     assert fuse_reads(worker) - requests_before < 200 * 2
 

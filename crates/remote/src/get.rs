@@ -2,7 +2,7 @@
 //! has a different version, or if the object changes during the transfer.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -44,10 +44,16 @@ impl WantedObject {
         Ok(Self { location, facts })
     }
 
-    /// Writes the object to `path`. Leaves no file behind on failure.
+    /// Writes the object to `path`, where `-` is standard output. Leaves no file behind on failure.
     pub(crate) async fn fetch(&self, path: &str) -> Result<(), TransferError> {
         let path = Path::new(path);
         let failed = |error| TransferError::local(path, error);
+        if path == Path::new("-") {
+            let mut stdout = io::BufWriter::new(io::stdout().lock());
+            self.copy(&mut stdout).await?;
+            return stdout.flush().map_err(failed);
+        }
+
         path.parent()
             .map_or(Ok(()), fs::create_dir_all)
             .map_err(failed)?;

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! list                        for each URL on standard input, prints a line of JSON with its objects
-//! get PATH URL VERSION SIZE   fetches an object into a file. SIZE may be empty
+//! get PATH URL VERSION SIZE   a PATH of - is standard output, and SIZE may be empty
 //! serve                       fetches the objects that a worker requests
 //! check URL                   writes an object below a prefix, and deletes it
 //! put URL                     writes the files that the input `written` lists
