@@ -84,9 +84,8 @@ impl Streaks {
             return;
         };
         let is_doubtful = streak.has_gap && !fails_account(&streak.failures);
-        let is_earlier =
-            run.run < streak.first_run || run.is_appended && run.run <= streak.last_appended;
-        if is_earlier && !is_doubtful {
+        let may_be_earlier = run.is_appended && run.run <= streak.last_appended;
+        if may_be_earlier || run.run < streak.first_run && !is_doubtful {
             return;
         }
 
