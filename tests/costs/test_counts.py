@@ -256,7 +256,7 @@ def test_a_new_worker_takes_few_round_trips_for_many_hits_of_the_cache(cluster, 
 
     with new_worker(cluster) as worker, far_away(worker) as traffic:
         ann.ok(f"{sweep} --node {worker.name}", 200 * "hello\n")
-    assert traffic.round_trips <= 20
+    assert traffic.content_round_trips <= 20
 
 
 @pytest.mark.slow

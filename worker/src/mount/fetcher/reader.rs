@@ -65,7 +65,8 @@ impl StoredReader<'_> {
             let wanted = Wanted {
                 file: address.file,
                 hash: None,
-                length: None,
+                // Without the length, the fetcher asks storage even for a file in the cache.
+                length: self.cache.store().length(address.file).ok(),
             };
             let (offset, length) = address.piece.unwrap_or_default();
             let tx = tx.clone();
