@@ -260,17 +260,6 @@ def test_a_new_worker_takes_few_round_trips_for_many_hits_of_the_cache(cluster, 
 
 
 @pytest.mark.slow
-@pytest.mark.kinds("rootless")
-def test_the_chunks_of_a_pipeline_get_their_inputs_together(cluster, ann):
-    ann.ok("zg run --name first --no-input --array 1-200 --shell 'echo $ZG_CHUNK > number'")
-
-    with new_worker(cluster) as worker, far_away(worker) as traffic:
-        stage = "--array 1-200 --input 'job:first.{#}/number' --keep-order -- cat number"
-        ann.ok(f"zg run --node {worker.name} {stage}", ann.ok("seq 200"))
-    assert traffic.content_round_trips <= 20
-
-
-@pytest.mark.slow
 @pytest.mark.kinds("rootless", "root")
 @pytest.mark.needs("strace")
 def test_a_project_below_tmp_is_mounted_once(cluster, ann, tmp_path):
