@@ -104,7 +104,9 @@ mod tests {
         for _ in 0..200 {
             let (issuer, passed) = TicketIssuer::new().unwrap();
             let runs = Vec::from_iter(1..=100);
-            runs.chunks(7).for_each(|some| issuer.issue(some).unwrap());
+            for some in runs.chunks(7) {
+                issuer.issue(some).unwrap();
+            }
 
             let tickets = Tickets::new(passed);
             let slot =

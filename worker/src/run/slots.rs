@@ -600,8 +600,10 @@ impl SlotPool {
             let Some(slot) = self.slots.get_mut(&index) else {
                 continue;
             };
-            if flags.contains(epoll::EventFlags::IN) {
-                slot.link.iter().for_each(SlotLink::clear_wakeups);
+            if flags.contains(epoll::EventFlags::IN)
+                && let Some(link) = &slot.link
+            {
+                link.clear_wakeups();
             }
 
             while let Some(event) = slot.link.as_mut().and_then(SlotLink::try_recv) {

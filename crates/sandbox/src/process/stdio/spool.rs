@@ -303,7 +303,9 @@ impl Streams {
     /// Ends the current run after `read_short`, and empties its spool files.
     pub(crate) fn discard(&mut self) -> io::Result<()> {
         for pipe in self.current.iter().flat_map(|streams| &streams.pipes) {
-            pipe.file.iter().try_for_each(|file| file.set_len(0))?;
+            if let Some(file) = &pipe.file {
+                file.set_len(0)?;
+            }
         }
         self.current = None;
         Ok(())
