@@ -129,6 +129,7 @@ impl Sandboxed {
                 backend: BackendOrder::Overlay(OverlayOrder {
                     at: "/zg".into(),
                     layers: Vec::new(),
+                    common_directory: None,
                 }),
             },
             ..RunFiles::default()

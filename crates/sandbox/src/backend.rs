@@ -51,6 +51,8 @@ pub(crate) trait Backend {
 pub(crate) struct Layering<'a> {
     pub(crate) at: &'a Path,
     pub(crate) inputs: &'a Path,
+    /// See `OverlayOrder::common_directory`.
+    pub(crate) common_directory: Option<&'a Path>,
 }
 
 /// Work of the copier, which runs as the run's user and keeps only these descriptors.

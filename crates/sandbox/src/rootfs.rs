@@ -406,12 +406,11 @@ impl Sandbox {
     pub(crate) fn unmount_all(&mut self) -> io::Result<()> {
         self.mounts = None;
         self.tmp_points.clear();
-        while let Some(mount) = self.mounted.pop() {
-            match unmount(descriptor_path(&mount), UnmountFlags::DETACH) {
-                // The mount point was deleted after the run, and the mount with it.
-                Ok(()) | Err(Errno::NOENT | Errno::INVAL) => {}
-                Err(error) => return Err(failed("unmount", "a directory of the last run", error)),
-            }
+
+        // Each unmount waits for all CPUs, and takes the mounts below it along. So parents go first.
+        for mount in std::mem::take(&mut self.mounted) {
+            unmount_stack(&mount)
+                .map_err(|error| failed("unmount", "a directory of the last run", error))?;
         }
         self.points.forget_unmounted();
         Ok(())
@@ -424,6 +423,18 @@ impl Sandbox {
         let mount = mount_point::bind(&directory, &directory)
             .map_err(|error| io::Error::other(format!("cannot mount a directory: {error}")))?;
         Ok(unmount(descriptor_path(&mount), UnmountFlags::DETACH)?)
+    }
+}
+
+/// Removes the mount with this root directory, and the mounts on top of it.
+fn unmount_stack(root: &OwnedFd) -> Result<(), Errno> {
+    loop {
+        match unmount(descriptor_path(root), UnmountFlags::DETACH) {
+            Ok(()) => {}
+            // It may also have gone with its parent, or with its mount point.
+            Err(Errno::NOENT | Errno::INVAL) => return Ok(()),
+            Err(error) => return Err(error),
+        }
     }
 }
 

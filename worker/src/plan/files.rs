@@ -84,6 +84,7 @@ fn backend(planner: &Planner<'_>) -> BackendOrder {
             BackendOrder::Overlay(OverlayOrder {
                 at: on_machine.unwrap_or_else(|| SLOT.into()),
                 layers: planner.staged.layers.clone(),
+                common_directory: plan.has_chunk_inputs.then(|| plan.work_place.clone()),
             })
         }
     }

@@ -118,7 +118,7 @@ pub(crate) struct JobPlan {
     /// The project directory, if it appears at the path that it has on the user's machine.
     pub(super) original_project_dir: Option<PathBuf>,
     /// The directory below `/zg` that receives the new files of the working directory.
-    pub(super) work_place: PathBuf,
+    pub(crate) work_place: PathBuf,
 }
 
 impl JobPlan {

@@ -1,8 +1,8 @@
 //! Shows the inputs through an overlay, which stores the changes in the slot's directory.
 //!
 //! In a sandbox, the overlay stays mounted for the next run of the same job, unless an input was
-//! changed or very many files were written (`collect/additions.rs`). On the machine, each run gets a
-//! new one.
+//! changed or very many files were written (`collect/additions.rs`). A run with inputs of its own,
+//! or on the machine, gets a new one.
 
 pub mod mount;
 
@@ -32,7 +32,7 @@ impl Overlay<'_> {
 
 impl Backend for Overlay<'_> {
     fn mount(&self, sandbox: &mut Sandbox) -> io::Result<()> {
-        let OverlayOrder { at, layers } = self.order;
+        let OverlayOrder { at, layers, .. } = self.order;
         if self.is_on_machine() {
             // An earlier start of this run may have failed.
             remove_overlay(at);
@@ -50,8 +50,11 @@ impl Backend for Overlay<'_> {
     }
 
     fn layering(&self) -> Option<Layering<'_>> {
-        let at = &self.order.at;
-        self.inputs.map(|inputs| Layering { at, inputs })
+        self.inputs.map(|inputs| Layering {
+            at: &self.order.at,
+            inputs,
+            common_directory: self.order.common_directory.as_deref(),
+        })
     }
 
     fn changes(&self, sandbox: &Sandbox) -> io::Result<Box<dyn Changes + '_>> {

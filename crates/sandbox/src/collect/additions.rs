@@ -43,6 +43,8 @@ pub(crate) struct Additions {
     added: Vec<(PathBuf, FileType)>,
     /// The input directories that were written to, with their original timestamps.
     touched: Vec<(PathBuf, Timestamps)>,
+    /// The copies of input directories that must not stay, each after its subdirectories.
+    copies: Vec<PathBuf>,
     /// Total size of the added files, in bytes.
     size: u64,
     /// True if there is a symlink, a special file, or a file that its owner may not read.
@@ -57,6 +59,8 @@ pub(crate) struct SlotLayers<'a> {
     pub(crate) upper: OwnedFd,
     /// The inputs beneath `upper`, if the run has an overlay.
     pub(crate) inputs: Option<OwnedFd>,
+    /// See `OverlayOrder::common_directory`.
+    pub(crate) common_directory: Option<&'a Path>,
     /// See `Backend::own_directories`.
     pub(crate) unscanned: &'static [&'static str],
     /// The directories that the sandbox has created in `/zg` to mount on. They stay for the next
@@ -98,13 +102,18 @@ impl Additions {
         };
 
         let has_output = self.added.iter().any(|(path, _)| is_output(path));
-        if has_output || self.is_partial || !self.touched.is_empty() {
+        if has_output || self.is_partial || !self.touched.is_empty() || self.has_copies() {
             SlotContents::Outputs
         } else if self.added.is_empty() {
             SlotContents::Nothing
         } else {
             SlotContents::Scratch
         }
+    }
+
+    /// True if `remove` deletes copies of input directories.
+    pub(crate) fn has_copies(&self) -> bool {
+        !self.copies.is_empty()
     }
 
     /// True if the files can neither redirect nor hold up the process that reads them.
@@ -132,6 +141,12 @@ impl Additions {
                 flags.set(AtFlags::REMOVEDIR, kind.is_dir());
                 unlinkat(&parent, path.file_name().expect("it is not empty"), flags)?;
             }
+        }
+
+        for path in &self.copies {
+            let parent = open_directory(top, path.parent().expect("it is not empty"))?;
+            let name = path.file_name().expect("it is not empty");
+            unlinkat(&parent, name, AtFlags::REMOVEDIR)?;
         }
 
         for (path, times) in &self.touched {
@@ -237,9 +252,16 @@ impl Scan<'_> {
             return None;
         }
 
+        let copy_count = self.additions.copies.len();
         let has_additions = self.visit_entries(path, found)?;
+        let loses_entries = has_additions || self.additions.copies.len() > copy_count;
+
         let times = times_of(input);
-        if has_additions || times_of(found).last_modification != times.last_modification {
+        let common = self.layers.common_directory;
+        if common.is_some_and(|common| !common.starts_with(path)) {
+            self.clean.0.remove(path);
+            self.additions.copies.push(path.to_owned());
+        } else if loses_entries || times_of(found).last_modification != times.last_modification {
             self.clean.0.remove(path);
             self.additions.touched.push((path.to_owned(), times));
         }
@@ -366,6 +388,7 @@ mod tests {
     struct Slot {
         directory: tempfile::TempDir,
         clean: CleanDirectories,
+        common_directory: Option<&'static Path>,
     }
 
     impl Slot {
@@ -374,6 +397,7 @@ mod tests {
             let mut slot = Self {
                 directory,
                 clean: CleanDirectories::default(),
+                common_directory: None,
             };
 
             for name in [""].iter().chain(SLOT_DIRECTORIES) {
@@ -405,6 +429,7 @@ mod tests {
                 upper: open_path(&self.path("")).expect("it exists"),
                 inputs: open_path(&self.path("../inputs")).ok(),
                 unscanned: &[],
+                common_directory: self.common_directory,
             };
             Additions::find(&layers, &mut self.clean)
         }
@@ -434,6 +459,26 @@ mod tests {
 
         let top = open_path(&slot.path("")).expect("it exists");
         additions.remove(&top).expect("removed");
+        assert_eq!(slot.contents(), SlotContents::Nothing);
+    }
+
+    #[test]
+    fn before_other_inputs_only_the_copy_of_the_common_directory_stays() {
+        let mut slot = Slot::new();
+        slot.common_directory = Some(Path::new("work/data"));
+        fs::create_dir_all(slot.path("../inputs/work/data/own/inner")).expect("created");
+        fs::create_dir_all(slot.path("work/data/own/inner")).expect("created");
+        fs::write(slot.path("work/data/own/inner/result"), "new").expect("written");
+        for data in [slot.path("work/data"), slot.path("../inputs/work/data")] {
+            set_modified(&data, 1);
+        }
+
+        let top = open_path(&slot.path("")).expect("it exists");
+        let additions = slot.find().expect("only additions");
+        additions.remove(&top).expect("removed");
+
+        let data = slot.path("work/data");
+        assert_eq!(fs::read_dir(data).expect("it stays").count(), 0);
         assert_eq!(slot.contents(), SlotContents::Nothing);
     }
 

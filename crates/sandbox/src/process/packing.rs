@@ -34,11 +34,13 @@ impl SlotProcess {
         let mut layers = SlotLayers {
             upper: open_path(&self.sandbox.slot_path("zg")).ok()?,
             inputs: None,
+            common_directory: None,
             unscanned: backend.own_directories(),
             mount_points: self.sandbox.tmp_points(),
         };
         if let Some(layering) = backend.layering() {
             layers.inputs = Some(open_path(&self.sandbox.host_path(layering.inputs)).ok()?);
+            layers.common_directory = layering.common_directory;
         }
         Additions::find(&layers, &mut self.clean_directories)
     }
@@ -134,8 +136,9 @@ impl SlotProcess {
             return Ok(());
         }
 
-        // Without a sandbox, each run gets a new overlay.
-        let top = if self.sandbox.confines() {
+        // Without a sandbox, and after a run with inputs of its own, the next run gets a new
+        // overlay. This one would take the deletion of a copy for that of its input.
+        let top = if self.sandbox.confines() && !additions.has_copies() {
             open_path(Path::new(SLOT))?
         } else {
             open_path(&self.sandbox.slot_path("zg"))?

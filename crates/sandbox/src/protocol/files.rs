@@ -81,6 +81,10 @@ pub struct OverlayOrder {
     /// there are any, they are the lower layers of the overlay, the topmost first.
     #[bilrost(tag(2), encoding(unpacked<OsText>))]
     pub layers: Vec<PathBuf>,
+    /// Set if each run of the job has other inputs. The overlay's copies of directories are then
+    /// deleted after a run, except for this directory below `/zg` and its ancestors.
+    #[bilrost(tag(3), encoding(OsText))]
+    pub common_directory: Option<PathBuf>,
 }
 
 /// The command to copy the inputs of a run into its slot.

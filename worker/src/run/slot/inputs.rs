@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use sandbox::BackendOrder;
+use sandbox::{BackendOrder, copy_path};
 use wire::JobId;
 
 use super::Slot;
@@ -19,7 +19,7 @@ use crate::stage::staged::StagedJob;
 pub(super) enum SlotInputs {
     None,
     /// `/zg` may have the overlay's copies of directories of these inputs, even if it is reset. See
-    /// `Chunk::inputs`.
+    /// `directories_of`.
     Overlay(JobId),
     /// The working directory has copies, which cleaning leaves there.
     Copies {
@@ -78,7 +78,7 @@ impl Slot {
     pub(crate) fn forget_other_inputs(&mut self) {
         let is_reusable = match &self.inputs {
             SlotInputs::None => true,
-            SlotInputs::Overlay(inputs) => *inputs == self.run().inputs,
+            SlotInputs::Overlay(inputs) => *inputs == directories_of(self.run()),
             SlotInputs::Copies { staged, .. } => Arc::ptr_eq(staged, &self.run().staged),
         };
         if !is_reusable {
@@ -105,7 +105,7 @@ impl Slot {
         let run = &current.run;
         self.inputs = match backend {
             BackendOrder::None => return,
-            BackendOrder::Overlay(_) => SlotInputs::Overlay(run.inputs),
+            BackendOrder::Overlay(_) => SlotInputs::Overlay(directories_of(run)),
             BackendOrder::Copies(_) => SlotInputs::Copies {
                 job: run.job.id,
                 staged: run.staged.clone(),
@@ -125,6 +125,17 @@ impl Slot {
             // The next run in the slot tries again.
             let _ = self.clean(sweeper);
         }
+    }
+}
+
+/// Identifies the inputs whose directories a run may find or leave in a slot. All runs of a job have
+/// the same working directory, unless an input of their own replaces it.
+fn directories_of(run: &ChunkRun) -> JobId {
+    let directory = copy_path(&run.plan.work_place);
+    if run.own_paths.iter().any(|own| directory.starts_with(own)) {
+        run.inputs
+    } else {
+        run.job.id
     }
 }
 
