@@ -165,7 +165,7 @@ impl Store {
             .filter(|(_, is)| is.is_ok())
             .map(|(it, _)| &*it.file)
             .collect();
-        let is_durable = self.sync_contents(&contents).is_ok();
+        let is_durable = self.disk.is_cache || self.sync_contents(&contents).is_ok();
 
         let _publishing = self.publishing.lock();
         let mut placed = BTreeMap::new();
@@ -181,7 +181,7 @@ impl Store {
 
         // Sync even after a failure, because later commits expect existing directories to be
         // durable.
-        if self.sync_directories(&changed).is_err() {
+        if !self.disk.is_cache && self.sync_directories(&changed).is_err() {
             for answer in &mut answers {
                 *answer = Err(StoreError::Bad);
             }

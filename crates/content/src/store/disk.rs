@@ -50,8 +50,8 @@ pub(super) struct Disk {
     /// Set by the first failed fsync and never cleared: the kernel may have marked the lost pages
     /// as clean, and a second fsync would succeed although data is lost.
     bad: AtomicBool,
-    /// True in a cache: see `move_by_link`.
-    moves_by_link: bool,
+    /// A cache uses `move_by_link`. It syncs no file, because it verifies them after a restart.
+    pub(super) is_cache: bool,
     /// Number of calls to `move_by_link` so far, used to make temporary names unique.
     moves: AtomicU64,
     #[cfg(test)]
@@ -61,7 +61,7 @@ pub(super) struct Disk {
 impl Disk {
     pub(super) fn of_cache() -> Self {
         Self {
-            moves_by_link: true,
+            is_cache: true,
             ..Self::default()
         }
     }
@@ -201,7 +201,7 @@ impl Disk {
 
     /// Moves a file to another directory. It appears there atomically, and replaces any other.
     pub(super) fn move_file(&self, from: &Path, to: &Path) -> io::Result<()> {
-        if self.moves_by_link {
+        if self.is_cache {
             self.move_by_link(from, to)
         } else {
             self.rename(from, to)
