@@ -7,7 +7,11 @@ use globset::{GlobBuilder, GlobMatcher};
 /// A path pattern with shell syntax: `*`, `?`, and `[a-z]` match within a name, `**` matches any
 /// directories, `{a,b}` matches either text, and `\` escapes.
 #[derive(Clone, Debug)]
-pub struct PathPattern(GlobMatcher);
+pub struct PathPattern {
+    text: String,
+    /// `None` without wildcards, because a matcher takes long to compile.
+    matcher: Option<GlobMatcher>,
+}
 
 /// A text that is not a valid pattern.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,18 +27,20 @@ const SPECIAL: [char; 5] = ['*', '?', '[', '{', '\\'];
 
 impl PathPattern {
     pub fn new(text: &str) -> Result<Self, PatternError> {
-        match GlobBuilder::new(text)
+        let glob = GlobBuilder::new(text)
             .literal_separator(true)
             .backslash_escape(true)
             .empty_alternates(true)
             .build()
-        {
-            Ok(glob) => Ok(Self(glob.compile_matcher())),
-            Err(error) => Err(PatternError {
+            .map_err(|error| PatternError {
                 pattern: text.into(),
                 why: error.kind().to_string(),
-            }),
-        }
+            })?;
+
+        Ok(Self {
+            text: text.into(),
+            matcher: Self::has_wildcard(text).then(|| glob.compile_matcher()),
+        })
     }
 
     /// Returns false if the text, used as a pattern, matches only itself.
@@ -79,11 +85,14 @@ impl PathPattern {
     }
 
     pub fn as_str(&self) -> &str {
-        self.0.glob().glob()
+        &self.text
     }
 
     pub fn matches(&self, path: impl AsRef<Path>) -> bool {
-        self.0.is_match(path)
+        match &self.matcher {
+            Some(matcher) => matcher.is_match(path),
+            None => path.as_ref().as_os_str() == self.as_str(),
+        }
     }
 }
 
