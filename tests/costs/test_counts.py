@@ -231,6 +231,20 @@ def test_chunks_that_add_a_file_share_their_overlay(ann):
 
 
 @pytest.mark.ci
+@pytest.mark.kinds("rootless", "root")
+def test_chunks_with_inputs_of_their_own_share_only_their_working_directory(ann):
+    ann.write({"data": "hello\n"})
+    ann.ok("zg run --name first --array 1-20 --shell 'mkdir -p own/$ZG_CHUNK; cp data own/*'")
+
+    script = "echo $(stat -c %w .) own/*/*; touch own/$ZG_CHUNK/new"
+    lines = ann.ok(f"zg run --array 1-20 --input 'job:first.{{#}}/own' --shell '{script}'")
+    births, files = zip(*(line.rsplit(" ", 1) for line in lines.splitlines()))
+    assert list(files) == [f"own/{number}/data" for number in range(1, 21)]
+    # Before a slot's first write, the directory is that of the inputs.
+    assert len(set(births)) <= 3
+
+
+@pytest.mark.ci
 @pytest.mark.needs("strace")
 def test_a_chunk_that_writes_a_file_takes_few_system_calls_and_requests(cluster, ann, tmp_path):
     ann.write({"data": "hello\n"})
@@ -256,6 +270,18 @@ def test_a_new_worker_takes_few_round_trips_for_many_hits_of_the_cache(cluster, 
 
     with new_worker(cluster) as worker, far_away(worker) as traffic:
         ann.ok(f"{sweep} --node {worker.name}", 200 * "hello\n")
+    assert traffic.content_round_trips <= 20
+
+
+@pytest.mark.slow
+@pytest.mark.kinds("rootless")
+def test_a_new_worker_takes_few_round_trips_for_the_results_of_an_earlier_stage(cluster, ann):
+    ann.write({"data": "hello\n"})
+    ann.ok("zg run --name first --array 1-200 --shell 'cp data copy'")
+
+    with new_worker(cluster) as worker, far_away(worker) as traffic:
+        second = f"zg run --node {worker.name} --array 1-200 --input 'job:first.{{#}}/copy'"
+        ann.ok(f"{second} -- cat copy", 200 * "hello\n")
     assert traffic.content_round_trips <= 20
 
 

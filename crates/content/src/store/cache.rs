@@ -55,6 +55,15 @@ impl Store {
         Ok(new)
     }
 
+    /// Returns the length of a file that is complete, or of which a part has been verified.
+    pub fn known_length(&self, file: FileId) -> Option<u64> {
+        let cached = self.cached.lock().get(&file).cloned();
+        match cached.filter(|cached| cached.hash().is_some()) {
+            Some(cached) => Some(cached.length),
+            None => self.length(file).ok(),
+        }
+    }
+
     /// Moves a complete file of a cache to its final name. It is not synced, because a cache
     /// verifies its files after a restart.
     pub fn seal(&self, cached: &Cached) -> Result<CommittedFile, StoreError> {

@@ -66,7 +66,7 @@ impl StoredReader<'_> {
                 file: address.file,
                 hash: None,
                 // Without the length, the fetcher asks storage even for a file in the cache.
-                length: self.cache.store().length(address.file).ok(),
+                length: self.cache.store().known_length(address.file),
             };
             let (offset, length) = address.piece.unwrap_or_default();
             let tx = tx.clone();

@@ -122,7 +122,12 @@ impl MountedInputs {
         } else {
             NeededData::Length
         };
-        let file_length = self.files.fetch(file, hash, input.file_length, need)?;
+        // The chunks of a pipeline read pieces of the same files.
+        let is_piece = piece.is_some() && input.file_length.is_none();
+        let file_length = match self.files.cache.store.known_length(file) {
+            Some(length) if is_piece => length,
+            _ => self.files.fetch(file, hash, input.file_length, need)?,
+        };
         let (offset, length) = piece.unwrap_or((0, file_length));
         if offset
             .checked_add(length)
