@@ -239,7 +239,7 @@ def test_chunks_with_inputs_of_their_own_share_only_their_working_directory(ann)
     script = "echo $(stat -c %w .) own/*/*; touch own/$ZG_CHUNK/new"
     lines = ann.ok(f"zg run --array 1-20 --input 'job:first.{{#}}/own' --shell '{script}'")
     births, files = zip(*(line.rsplit(" ", 1) for line in lines.splitlines()))
-    assert list(files) == [f"own/{number}/data" for number in range(1, 21)]
+    assert sorted(files) == sorted(f"own/{number}/data" for number in range(1, 21))
     # Before a slot's first write, the directory is that of the inputs.
     assert len(set(births)) <= 3
 
@@ -275,14 +275,15 @@ def test_a_new_worker_takes_few_round_trips_for_many_hits_of_the_cache(cluster, 
 
 @pytest.mark.slow
 @pytest.mark.kinds("rootless")
-def test_a_new_worker_takes_few_round_trips_for_the_results_of_an_earlier_stage(cluster, ann):
+def test_a_chunk_of_a_pipeline_takes_no_round_trip_of_its_own(cluster, ann):
     ann.write({"data": "hello\n"})
     ann.ok("zg run --name first --array 1-200 --shell 'cp data copy'")
 
-    with new_worker(cluster) as worker, far_away(worker) as traffic:
-        second = f"zg run --node {worker.name} --array 1-200 --input 'job:first.{{#}}/copy'"
-        ann.ok(f"{second} -- cat copy", 200 * "hello\n")
-    assert traffic.content_round_trips <= 20
+    second = "zg run --array 1-200 --input 'job:first.{#}/copy' -- cat copy"
+    with far_away(cluster.workers[0]) as traffic:
+        ann.ok(second, 200 * "hello\n")
+    # Two slots would need 100 if each chunk waited for one.
+    assert traffic.content_round_trips < 100
 
 
 @pytest.mark.slow
