@@ -37,7 +37,8 @@ fn answers_about_chunks_are_the_same_wherever_their_records_are() {
             .filter(|file| file["class"] == "segment")
             .count()
     };
-    let script = "echo out $ZG_CHUNK; echo err $ZG_CHUNK >&2; test $((ZG_CHUNK % 3)) != 0";
+    let script = "echo out $ZG_CHUNK; echo err $ZG_CHUNK >&2; echo $ZG_CHUNK > number; \
+                  test $((ZG_CHUNK % 3)) != 0";
     let job = dev.submit(&["--array", &format!("1-{CHUNKS}"), "--", "sh", "-c", script]);
     dev.wait(&job);
     let before = answers(&dev, &job);
@@ -58,4 +59,12 @@ fn answers_about_chunks_are_the_same_wherever_their_records_are() {
     dev.restart(&["master1"]);
     assert_eq!(answers(&dev, &job), before);
     assert_eq!(segments(), SEGMENTS);
+
+    let array = ["--array", "1-120:3"];
+    let input = format!("job:{job}.{{#}}/number");
+    let second = dev.submit(&[&array[..], &["--input", &input, "--", "cat", "number"]].concat());
+    dev.wait(&second);
+    let numbers = dev.zg(&["job", "logs", &second]).expect_success().text();
+    let expected = (1..=CHUNKS).step_by(3).map(|chunk| chunk.to_string());
+    assert!(numbers.lines().eq(expected), "{numbers}");
 }

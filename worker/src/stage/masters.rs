@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use content::tree::TreeFile;
 use node::channel::{self, Inbox, Outbox};
 use wire::query::{
-    AnyQuery, CheckShown, CheckStored, ExistingFiles, FileVerdicts, GetJob, ListChunks,
-    ListPartialOutputs, ListSegments, Paging, TypedQuery,
+    AnyQuery, CheckShown, CheckStored, ExistingFiles, FileVerdicts, GetJob, ListPartialOutputs,
+    ListSegments, Paging, TypedQuery,
 };
-use wire::record::{ChunkRecord, JobRecord, SegmentRecord};
+use wire::record::{JobRecord, SegmentRecord};
 use wire::result::Bundle;
 use wire::{DecodeError, ErrorCode, FileId, JobId};
 
@@ -136,25 +136,10 @@ impl MasterQueries {
         self.ask(GetJob { job })
     }
 
-    /// Returns the record of a chunk, or `None` if it has been archived to a segment on storage.
-    pub(crate) fn chunk(&self, job: JobId, chunk: u32) -> Result<Option<ChunkRecord>, QueryError> {
-        let mut records = self
-            .ask(ListChunks {
-                job,
-                page: Paging::new(chunk.into(), 1),
-            })?
-            .items;
-        Ok(records.pop().filter(|record| record.chunk == chunk))
-    }
-
-    /// Returns the segments (archived chunk records) of a job, starting with the one that contains
-    /// chunk `first`. The query also makes the masters write any segments that are still missing.
-    pub(crate) fn segments(
-        &self,
-        job: JobId,
-        first: u32,
-    ) -> Result<Vec<SegmentRecord>, QueryError> {
-        self.list_segments(job, first, true)
+    /// Returns the segments (archived chunk records) of a job. The query also makes the masters
+    /// write any segments that are still missing.
+    pub(crate) fn segments(&self, job: JobId) -> Result<Vec<SegmentRecord>, QueryError> {
+        self.list_segments(job, 0, true)
     }
 
     /// See `ListSegments`.

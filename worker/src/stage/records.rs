@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use content::segment::Segment;
+use parking_lot::Mutex;
 use wire::query::{ListChunks, Paging};
-use wire::record::{ChunkRecord, JobRecord, SegmentRecord};
+use wire::record::{ChunkRecord, SegmentRecord};
 use wire::result::Bundle;
 use wire::{ChunkState, FileAddress, JobId};
 
@@ -20,30 +21,53 @@ pub(crate) struct ChunkRecords {
     pub(crate) masters: MasterQueries,
 }
 
+/// The segment of each job that was read last. Decoding one takes longer than a short chunk.
+#[derive(Debug, Default)]
+pub(crate) struct RecentSegments(Mutex<BTreeMap<JobId, Arc<Segment>>>);
+
 impl ChunkRecords {
     /// The record of the chunk with this index.
-    pub(crate) fn record(&self, job: &JobRecord, chunk: u32) -> Result<ChunkRecord, InputError> {
-        match self.masters.chunk(job.job, chunk)? {
-            Some(record) => Ok(record),
-            None => self.archived(job, chunk),
-        }
+    pub(crate) fn record(
+        &self,
+        job: JobId,
+        chunk: u32,
+        recent: &RecentSegments,
+    ) -> Result<ChunkRecord, InputError> {
+        let record = self.near(job, &BTreeSet::from([chunk]), recent)?.pop();
+        record.ok_or_else(|| InputError::temporary("its record is being moved to storage"))
     }
 
-    /// Returns the records of those `chunks` that one query finds. It finds all if they are
-    /// neighbours and not archived.
+    /// Returns the records of those `chunks` that one page or one segment has. Those are all if
+    /// they are neighbours, unless a segment begins or ends among them.
     pub(crate) fn near(
         &self,
         job: JobId,
         chunks: &BTreeSet<u32>,
+        recent: &RecentSegments,
     ) -> Result<Vec<ChunkRecord>, InputError> {
-        let Some(first) = chunks.first() else {
+        let Some(&first) = chunks.first() else {
             return Ok(Vec::new());
         };
 
-        let page = Paging::new((*first).into(), chunks.len() as u32);
+        let known = recent.0.lock().get(&job).cloned();
+        if let Some(segment) = known.filter(|segment| segment.range().contains(first)) {
+            return Ok(records_in(&segment, chunks));
+        }
+
+        let page = Paging::new(first.into(), chunks.len() as u32);
         let mut records = self.masters.ask(ListChunks { job, page })?.items;
-        records.retain(|record| chunks.contains(&record.chunk));
-        Ok(records)
+        if records.first().is_some_and(|record| record.chunk == first) {
+            records.retain(|record| chunks.contains(&record.chunk));
+            return Ok(records);
+        }
+
+        let segments = self.masters.list_segments(job, first, false)?;
+        let Some(stored) = segments.iter().find(|stored| stored.range.contains(first)) else {
+            return Ok(Vec::new());
+        };
+        let segment = Arc::new(self.read_segment(stored)?);
+        recent.0.lock().insert(job, segment.clone());
+        Ok(records_in(&segment, chunks))
     }
 
     /// Calls `visit` with the record of each chunk of a job, in any order. A record that is being
@@ -91,23 +115,6 @@ impl ChunkRecords {
         Ok(bundles)
     }
 
-    /// Reads the record of an archived chunk from its segment on storage.
-    fn archived(&self, job: &JobRecord, chunk: u32) -> Result<ChunkRecord, InputError> {
-        let segments = self.masters.segments(job.job, chunk)?;
-        let segment = segments
-            .into_iter()
-            .find(|segment| segment.range.contains(chunk));
-        let segment =
-            segment.ok_or_else(|| InputError::temporary("its record is being moved to storage"))?;
-
-        let record = self
-            .read_segment(&segment)?
-            .records
-            .into_iter()
-            .find(|record| record.chunk == chunk);
-        record.ok_or_else(|| format!("the record of chunk {chunk} is missing").into())
-    }
-
     fn read_segment(&self, segment: &SegmentRecord) -> Result<Segment, InputError> {
         let address = FileAddress {
             file: segment.file,
@@ -121,4 +128,12 @@ impl ChunkRecords {
             .unwrap_or_default();
         Ok(Segment::decode(&bytes).map_err(|error| error.to_string())?)
     }
+}
+
+fn records_in(segment: &Segment, chunks: &BTreeSet<u32>) -> Vec<ChunkRecord> {
+    let first = segment.range().first;
+    let positions = chunks.iter().filter_map(|chunk| chunk.checked_sub(first));
+    positions
+        .filter_map(|position| segment.records.get(position as usize).cloned())
+        .collect()
 }

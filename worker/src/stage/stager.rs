@@ -385,7 +385,9 @@ impl Stager {
     fn chunk_inputs(&self, run: &ChunkRun) -> Result<Vec<InputFile>, InputError> {
         let staged = &run.staged;
         if let Some(order) = WriteOrder::of(&run.job.spec) {
-            return self.results.put_inputs(run, order, &staged.identities);
+            return self
+                .results
+                .put_inputs(run, order, &staged.identities, &staged.result_chunks);
         }
 
         let mut files = self

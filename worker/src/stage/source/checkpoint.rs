@@ -20,7 +20,7 @@ use crate::mount::fetcher::InputError;
 use crate::mount::listing::{OutputScope, outputs_of_each};
 use crate::plan::chunk::Chunk;
 use crate::stage::masters::MasterQueries;
-use crate::stage::records::ChunkRecords;
+use crate::stage::records::{ChunkRecords, RecentSegments};
 use crate::stage::stored_files::StoredFiles;
 
 const LOST_NOTE: &str = "zg: the checkpoint is lost, so the chunk starts from the beginning\n";
@@ -72,7 +72,9 @@ impl Checkpoints {
                 break;
             };
 
-            let record = self.records.record(&job, chunk)?;
+            let record = self
+                .records
+                .record(*id, chunk, &RecentSegments::default())?;
             if record.state == ChunkState::Finished {
                 break;
             }

@@ -130,7 +130,7 @@ impl JobResults {
                 .iter()
                 .filter_map(|one| other.array.index(one.number(0)))
                 .collect();
-            let records = self.records.near(other.job, &chunks)?;
+            let records = self.records.near(other.job, &chunks, &known.segments)?;
             known.add_finished(other.job, &records);
 
             let indexes = records
@@ -360,7 +360,9 @@ impl JobResults {
             Some(only) if selected.len() == 1 => {
                 let record = match known.finished(other.job, only.first) {
                     Some(record) => record,
-                    None => self.records.record(other, only.first)?,
+                    None => self
+                        .records
+                        .record(other.job, only.first, &known.segments)?,
                 };
                 records.insert(only.first, record);
             }
@@ -435,10 +437,11 @@ impl JobResults {
         job: &JobRecord,
         number: u64,
         scope: OutputScope,
+        known: &KnownChunks,
     ) -> Result<(ChunkState, Vec<Placed>), InputError> {
         let chunk = job.array.index(number);
         let chunk = chunk.ok_or_else(|| format!("it has no chunk {number}"))?;
-        let record = self.records.record(job, chunk)?;
+        let record = self.records.record(job.job, chunk, &known.segments)?;
         if !record.state.is_terminal() {
             return Err(format!("chunk {number} has not ended").into());
         }
@@ -509,7 +512,7 @@ impl JobResults {
         let mut known = 0;
         let mut waited = StdDuration::ZERO;
         while waited < self.files.timeout {
-            let segments = self.masters.segments(other.job, 0)?;
+            let segments = self.masters.segments(other.job)?;
             let archived: u64 = segments.iter().map(|it| u64::from(it.range.count)).sum();
             if archived == count {
                 let array = other.array.clone();

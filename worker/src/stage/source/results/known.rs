@@ -11,6 +11,7 @@ use wire::record::{ChunkRecord, JobRecord};
 use wire::{ChunkState, Duration, Instant, JobId};
 
 use crate::stage::masters::{MasterQueries, QueryError};
+use crate::stage::records::RecentSegments;
 
 /// How long the record of a finished chunk is used. A chunk is queued for a much shorter time, and
 /// its input may be computed again before it comes back.
@@ -27,6 +28,7 @@ pub(super) struct SelectedChunks {
 pub(crate) struct KnownChunks {
     /// The chunks of ended jobs that inputs select for every run.
     pub(super) selected: Mutex<Vec<(ResultInput, Arc<SelectedChunks>)>>,
+    pub(super) segments: RecentSegments,
     jobs: Mutex<BTreeMap<JobId, Arc<JobRecord>>>,
     /// The finished chunks that were listed ahead, each with the time of that.
     finished: Mutex<BTreeMap<(JobId, u32), (ChunkRecord, Instant)>>,

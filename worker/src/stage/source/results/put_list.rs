@@ -11,8 +11,8 @@ use serde_json::json;
 use wire::result::OutputEntry;
 use wire::{EntryKind, bytes_text};
 
-use super::JobResults;
 use super::outputs::OutputFiles;
+use super::{JobResults, KnownChunks};
 use crate::host::directory::place_of;
 use crate::mount::fetcher::InputError;
 use crate::mount::listing::{OutputScope, PAGE_CHUNKS, Placed, outputs_of_each};
@@ -35,6 +35,7 @@ impl JobResults {
         run: &Chunk,
         order: WriteOrder<'_>,
         identities: &RowIdentities,
+        known: &KnownChunks,
     ) -> Result<Vec<InputFile>, InputError> {
         let job = self.masters.job(order.job)?;
         let layout = ResultLayout {
@@ -57,7 +58,9 @@ impl JobResults {
             let number = run.chunk_number();
             let index = job.array.index(number);
             let index = index.ok_or_else(|| format!("job {} has no chunk {number}", job.number))?;
-            outputs = self.chunk_outputs(&job, number, OutputScope::AllFiles)?.1;
+            outputs = self
+                .chunk_outputs(&job, number, OutputScope::AllFiles, known)?
+                .1;
             add_lines(&mut list, layout.directory(index, &run.row), &outputs)?;
         }
 
