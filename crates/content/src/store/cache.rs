@@ -55,13 +55,11 @@ impl Store {
         Ok(new)
     }
 
-    /// Returns the length of a file that is complete, or of which a part has been verified.
+    /// Returns the length of a file of which a part has been verified. The length on disk proves
+    /// nothing, because a crash may have truncated the file.
     pub fn known_length(&self, file: FileId) -> Option<u64> {
-        let cached = self.cached.lock().get(&file).cloned();
-        match cached.filter(|cached| cached.hash().is_some()) {
-            Some(cached) => Some(cached.length),
-            None => self.length(file).ok(),
-        }
+        let cached = self.cached.lock().get(&file).cloned()?;
+        cached.hash().map(|_| cached.length)
     }
 
     /// Moves a complete file of a cache to its final name. It is not synced, because a cache

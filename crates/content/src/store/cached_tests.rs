@@ -98,6 +98,26 @@ fn flip(path: &Path, at: u64) {
 }
 
 #[test]
+fn the_length_of_a_file_that_a_crash_has_truncated_is_not_known() {
+    for length in [100, 2 * MIB + 100] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = open(dir.path());
+        let remote = Remote::new(length);
+        remote.complete(&store).expect("sealed");
+        assert_eq!(store.known_length(remote.file), Some(length as u64));
+
+        let path = store.layout.of(remote.file).1;
+        drop(store);
+        fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("permitted");
+        fs::write(&path, &remote.content[..length - 50]).expect("written");
+
+        let store = open(dir.path());
+        assert_eq!(store.known_length(remote.file), None);
+        assert!(remote.is_read_right(&remote.complete(&store).expect("fetched again")));
+    }
+}
+
+#[test]
 fn blocks_can_be_filled_in_any_order_and_read_at_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
