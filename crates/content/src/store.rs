@@ -16,7 +16,8 @@
 //! A file is written to `staging/`, verified, synced, and renamed to its final name; then the
 //! directory is synced, and only then is the upload acknowledged. So after a crash a file is absent
 //! or complete. Syncing several files at once takes about as long as syncing one, so uploads that
-//! end at the same time are synced together.
+//! end at the same time are synced together. A cache syncs no file, and verifies its files after a
+//! restart.
 //!
 //! The full hash is stored in a user attribute. Hash and outline can be computed again at any time,
 //! so neither has to be durable. All sealed files have the same modification time, in 1980: a write

@@ -431,24 +431,25 @@ impl JobResults {
         Ok(directories)
     }
 
-    /// The state and the outputs of the chunk with this number, which must have ended.
+    /// The files of the chunk with this index, which must have ended.
     fn chunk_outputs(
         &self,
         job: &JobRecord,
-        number: u64,
-        scope: OutputScope,
+        chunk: u32,
         known: &KnownChunks,
-    ) -> Result<(ChunkState, Vec<Placed>), InputError> {
-        let chunk = job.array.index(number);
-        let chunk = chunk.ok_or_else(|| format!("it has no chunk {number}"))?;
+    ) -> Result<Vec<Placed>, InputError> {
         let record = self.records.record(job.job, chunk, &known.segments)?;
         if !record.state.is_terminal() {
-            return Err(format!("chunk {number} has not ended").into());
+            return Err(format!("chunk {} has not ended", job.array.number(chunk)).into());
         }
 
         let bundle = record.result.and_then(|result| result.bundle);
-        let outputs = outputs_of_each(bundle.as_slice(), scope, &self.files.reader())?;
-        Ok((record.state, outputs.concat()))
+        let outputs = outputs_of_each(
+            bundle.as_slice(),
+            OutputScope::AllFiles,
+            &self.files.reader(),
+        )?;
+        Ok(outputs.concat())
     }
 
     /// The files of all finished chunks. Fails if two chunks differ at the same path.

@@ -58,9 +58,7 @@ impl JobResults {
             let number = run.chunk_number();
             let index = job.array.index(number);
             let index = index.ok_or_else(|| format!("job {} has no chunk {number}", job.number))?;
-            outputs = self
-                .chunk_outputs(&job, number, OutputScope::AllFiles, known)?
-                .1;
+            outputs = self.chunk_outputs(&job, index, known)?;
             add_lines(&mut list, layout.directory(index, &run.row), &outputs)?;
         }
 
