@@ -56,6 +56,11 @@ impl Dev {
         // The tests need a known amount of free space, and the size of the program that a master
         // keeps depends on its build.
         fs::remove_dir_all(dev.cluster.join("master1/programs")).ok();
+        dev.wait_until("the master has noticed the free space", || {
+            let log = fs::read_to_string(dev.cluster.join("master1.log")).expect("a log");
+            log.matches("the disk is almost full").count()
+                == log.matches("the disk has free space again").count()
+        });
         dev
     }
 
