@@ -235,16 +235,14 @@ impl Shell {
 
         for (from, key, mut frames) in messages {
             let payload = frames.split_off(1);
-            let length = payload.first().map_or(0, |payload| payload.len() as u64);
-            self.step(
-                Event::Received {
-                    from,
-                    key,
-                    frame: &frames[0],
-                    payload: length,
-                },
-                payload,
-            );
+            let event = Event::Received {
+                from,
+                key,
+                frame: &frames[0],
+                payload: payload.first().map_or(&[], |payload| payload),
+            };
+            self.core.step(event, self.now, &mut self.actions);
+            self.perform_all(payload);
         }
 
         while let Some(FinishedOrder {
@@ -267,9 +265,13 @@ impl Shell {
 
     /// Passes an event to the core, and performs its actions. `content` is the payload of a
     /// message, or the data that was read. It is dropped unless an action uses it.
-    fn step(&mut self, event: Event<'_>, mut content: Vec<Frame>) {
+    fn step(&mut self, event: Event<'_>, content: Vec<Frame>) {
+        self.core.step(event, self.now, &mut self.actions);
+        self.perform_all(content);
+    }
+
+    fn perform_all(&mut self, mut content: Vec<Frame>) {
         let mut actions = std::mem::take(&mut self.actions);
-        self.core.step(event, self.now, &mut actions);
         for action in actions.drain(..) {
             self.perform(action, &mut content);
         }
@@ -283,6 +285,7 @@ impl Shell {
                 content.insert(0, frame.into());
                 self.send(to, std::mem::take(content).into());
             }
+            Action::RestorePayload { payload } => *content = vec![payload.into()],
             Action::Order { ticket, order } => {
                 let payload =
                     matches!(order, DiskOrder::Write { .. }).then(|| content.swap_remove(0));

@@ -1,7 +1,7 @@
 //! An upload begins only if it fits into its account's storage quota.
 
 use content::hash_bytes;
-use storage::{DiskOutput, Sealed, StorageLimits};
+use storage::{DiskOutput, Event, Sealed, StorageLimits};
 use wire::query::{KeyRights, StorageQuota};
 use wire::record::AdmittedKey;
 use wire::{
@@ -181,4 +181,25 @@ fn a_file_that_was_recorded_and_is_gone_counts_no_longer() {
     cluster.quota.used = 0;
     cluster.quota.recorded.clear();
     assert!(cluster.begins(2, 2, LIMIT));
+}
+
+#[test]
+fn attached_content_waits_for_the_quota_with_its_message() {
+    let mut cluster = a_cluster();
+    let begin = PutBegin {
+        upload: 1,
+        file_length: 2,
+        hash: hash(1),
+        ..PutBegin::DEFAULT
+    };
+    cluster.node.step(Event::Received {
+        from: C,
+        key: MAL,
+        frame: &begin.frame(CLIENT, &[]),
+        payload: &[7, 8],
+    });
+
+    let actions = cluster.answer();
+    assert_eq!(actions[0], "restore [7, 8]");
+    assert!(actions[2].ends_with("write 1 0+2"), "{actions:?}");
 }

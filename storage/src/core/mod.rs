@@ -116,14 +116,14 @@ pub struct CoreConfig {
 /// An input of the core.
 #[derive(Clone, Debug)]
 pub enum Event<'a> {
-    /// The first frame of a message, and the length of the second frame in bytes (0 = none). The
+    /// The first frame of a message, and its second frame, which is empty if there is none. The
     /// shell drops the second frame after this event, unless an action uses it. `key` is the key of
     /// an account or a worker, or zero for other peers.
     Received {
         from: PeerId,
         key: ClientKey,
         frame: &'a [u8],
-        payload: u64,
+        payload: &'a [u8],
     },
     /// The disk has finished an order.
     Performed {
@@ -154,6 +154,8 @@ pub enum Action {
     Send { to: PeerId, frame: Vec<u8> },
     /// Send `frame`, followed by the content that the finished order has read.
     SendContent { to: PeerId, frame: Vec<u8> },
+    /// Use these bytes as the second frame from now on: the core resumes a message that has waited.
+    RestorePayload { payload: Vec<u8> },
     /// Give an order to the disk. The answer is `Event::Performed`.
     Order {
         ticket: DiskTicket,
@@ -364,7 +366,7 @@ impl Storage {
         self.uploads.open.len()
     }
 
-    fn on_frame(&mut self, from: PeerId, key: ClientKey, frame: &[u8], payload: u64) {
+    fn on_frame(&mut self, from: PeerId, key: ClientKey, frame: &[u8], payload: &[u8]) {
         if !self.masters.screen(from, frame, &mut self.actions) {
             return;
         }
@@ -379,8 +381,8 @@ impl Storage {
             }
         };
 
-        if let Some(rights) = self.rights_of(from, key, frame, &message) {
-            self.on_message(from, message, &rights, payload);
+        if let Some(rights) = self.rights_of(from, key, [frame, payload], &message) {
+            self.on_message(from, message, &rights, payload.len() as u64);
         }
     }
 

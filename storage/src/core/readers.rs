@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::limit::ATTACHED_SIZE_MAX;
 use wire::query::{CheckReadable, KeyRights, StorageQuota, TypedQuery};
 use wire::{Answer, ClientKey, Duration, FileId, Instant, PeerId, Role, ToStorage};
 
@@ -19,6 +20,8 @@ const ANSWER_TIME: Duration = Duration::from_secs(2);
 const WORKER_ANSWER_TIME: Duration = Duration::from_secs(60);
 /// Maximum number of messages that wait for an answer from the masters.
 const WAITING_MAX: usize = 4_096;
+/// Maximum number of those that keep their attached content.
+const ATTACHED_MAX: usize = 256;
 /// Maximum number of files in one request of an account. All must fit into one query to the
 /// masters.
 const FILES_MAX: usize = 65_536;
@@ -59,8 +62,8 @@ impl Readers {
 #[derive(Debug)]
 struct OpenQuery {
     sender: KeyedPeer,
-    /// The message that is waiting for the answer, and the connection on which it arrived.
-    message: Option<(PeerId, Vec<u8>)>,
+    /// The frames of the message that is waiting for the answer, and the connection on which it arrived.
+    message: Option<(PeerId, [Vec<u8>; 2])>,
     /// The files in the query to the masters.
     files: Vec<FileId>,
     since: Instant,
@@ -149,14 +152,14 @@ impl Storage {
         &mut self,
         from: PeerId,
         key: ClientKey,
-        frame: &[u8],
+        frames: [&[u8]; 2],
         message: &ToStorage<'_>,
     ) -> Option<SenderRights> {
         let Some(sender) = self.keyed_peer(key) else {
             return Some(SenderRights::UNLIMITED);
         };
 
-        let readable = self.readable(from, sender, frame, message)?;
+        let readable = self.readable(from, sender, frames, message)?;
         let answered = self.readers.answered.as_mut();
         Some(SenderRights {
             key,
@@ -198,7 +201,7 @@ impl Storage {
         &mut self,
         from: PeerId,
         sender: KeyedPeer,
-        frame: &[u8],
+        [frame, payload]: [&[u8]; 2],
         message: &ToStorage<'_>,
     ) -> Option<BTreeSet<FileId>> {
         let now = self.now;
@@ -230,7 +233,11 @@ impl Storage {
             return Some(allowed);
         }
 
-        if !self.ask_masters(sender, unknown, Some((from, frame.to_vec()))) {
+        let is_kept = is_upload
+            && payload.len() as u64 <= ATTACHED_SIZE_MAX
+            && self.readers.waiting.len() < ATTACHED_MAX;
+        let frames = [frame, if is_kept { payload } else { &[] }].map(<[u8]>::to_vec);
+        if !self.ask_masters(sender, unknown, Some((from, frames))) {
             let why = busy("cannot ask the masters who may read this file: try again");
             self.refuse(from, message.kind(), message.request(), &why);
         }
@@ -254,7 +261,7 @@ impl Storage {
         &mut self,
         sender: KeyedPeer,
         files: BTreeSet<FileId>,
-        message: Option<(PeerId, Vec<u8>)>,
+        message: Option<(PeerId, [Vec<u8>; 2])>,
     ) -> bool {
         let may_ask = self.readers.waiting.len() < WAITING_MAX && files.len() <= FILES_MAX;
         let Some(leader) = self.leader().filter(|_| may_ask) else {
@@ -302,7 +309,7 @@ impl Storage {
         if let Some((account, quota)) = account.zip(quota.as_ref()) {
             self.on_quota(account, quota);
         }
-        let Some((from, frame)) = waiting.message else {
+        let Some((from, [frame, payload])) = waiting.message else {
             return;
         };
 
@@ -322,7 +329,11 @@ impl Storage {
         }
 
         self.readers.answered = Some(Answered { refused, quota });
-        self.on_frame(from, key, &frame, 0);
+        if !payload.is_empty() {
+            let payload = payload.clone();
+            self.actions.push(Action::RestorePayload { payload });
+        }
+        self.on_frame(from, key, &frame, &payload);
         self.readers.answered = None;
     }
 }

@@ -110,7 +110,7 @@ pub fn disk_refuses(code: ErrorCode) -> DiskResult {
 }
 
 impl Scenario {
-    fn step(&mut self, event: Event<'_>) -> Vec<String> {
+    pub fn step(&mut self, event: Event<'_>) -> Vec<String> {
         let mut actions = Vec::new();
         self.storage.step(event, self.now, &mut actions);
         self.storage.check_invariants();
@@ -176,7 +176,7 @@ impl Scenario {
             from,
             key: ClientKey::default(),
             frame,
-            payload: 0,
+            payload: &[],
         })
     }
 
@@ -186,7 +186,7 @@ impl Scenario {
             from: C,
             key,
             frame,
-            payload: 0,
+            payload: &[],
         })
     }
 
@@ -229,7 +229,7 @@ impl Scenario {
             from,
             key: ClientKey::default(),
             frame,
-            payload: length,
+            payload: &vec![0; length as usize],
         })
     }
 
@@ -327,6 +327,7 @@ fn text(action: Action) -> String {
         } => format!("#{ticket} {}", order_text(&order)),
         Action::SendContent { to, frame } => format!("{} with content", message_text(to, &frame)),
         Action::Send { to, frame } => message_text(to, &frame),
+        Action::RestorePayload { payload } => format!("restore {payload:?}"),
         Action::Connect { address } => format!("connect {}", address.endpoint),
         Action::Disconnect { peer } => format!("disconnect {}", peer.0),
         Action::Remember { contacts } => format!("admit {}", contacts.keys.len()),

@@ -183,8 +183,12 @@ fn a_storage_node_survives_any_message() {
                         set_field(&mut frame, "upload", u64::from(plan.byte() % 3));
                     }
                     let from = *plan.pick(&PEERS);
-                    let length = if plan.one_in(2) { 5 } else { plan.number() };
-                    let payload = if plan.one_in(3) { 0 } else { length };
+                    let length = if plan.one_in(2) {
+                        5
+                    } else {
+                        plan.number() % (3 << 20)
+                    };
+                    let payload = &vec![0; if plan.one_in(3) { 0 } else { length as usize }];
                     storage.step(
                         Event::Received {
                             from,
@@ -211,7 +215,9 @@ fn a_storage_node_survives_any_message() {
                     }
                     Action::Order { ticket, order } => ordered.push((ticket, order)),
                     Action::Connect { address } => connecting.push(address),
-                    Action::Disconnect { .. } | Action::Remember { .. } => {}
+                    Action::RestorePayload { .. }
+                    | Action::Disconnect { .. }
+                    | Action::Remember { .. } => {}
                 }
             }
             for address in connecting {

@@ -94,7 +94,7 @@ impl StorageShell {
                 .for_each(|upload| upload.receive(&message, context.now));
             return self.continue_replication(context);
         }
-        let payload = content.first().map_or(0, |bytes| bytes.len() as u64);
+        let payload = content.first().map_or(&[][..], Vec::as_slice);
         self.step(
             Event::Received {
                 from,
@@ -202,9 +202,11 @@ impl StorageShell {
         let mut actions = Vec::new();
         self.core.step(event, context.now, &mut actions);
 
+        let mut restored = None;
         for action in actions {
             match action {
                 Action::Send { to, frame } => context.send(to, frame),
+                Action::RestorePayload { payload } => restored = Some(payload),
                 Action::SendContent { to, frame } => {
                     let mut frames: SimFrames = vec![frame];
                     frames.extend_from_slice(content);
@@ -227,7 +229,11 @@ impl StorageShell {
                     context.due.push((context.now, REPLICATION_DUE));
                 }
                 Action::Order { ticket, order } => {
-                    let payload = content.first().cloned().unwrap_or_default();
+                    let payload = restored
+                        .as_ref()
+                        .or(content.first())
+                        .cloned()
+                        .unwrap_or_default();
                     let number = self.disk.order(ticket, order, payload);
                     let at = self
                         .disk
