@@ -84,6 +84,13 @@ impl Core {
                 &mut replacement,
                 turn,
             ),
+            // A tree directly follows the records of its parts. Access is checked again when it is applied.
+            Err(RequestOutcome::UnknownFile { .. })
+                if let LogRequest::RecordFile(recorded) = &parsed
+                    && self.backlog.has_any(from, Kind::RecordFile) =>
+            {
+                self.check_receipts(&recorded.file).and(PROPOSE)
+            }
             Err(refused) => {
                 // The request is checked again once leadership is confirmed. Record the refusal
                 // only then.

@@ -141,6 +141,16 @@ impl Backlog {
         self.keys.contains(&key)
     }
 
+    /// True if a peer has a request of this kind in progress.
+    pub(super) fn has_any(&self, from: PeerId, kind: Kind) -> bool {
+        let key = |request| RequestKey::Numbered {
+            from,
+            kind,
+            request,
+        };
+        self.keys.range(key(0)..=key(u64::MAX)).next().is_some()
+    }
+
     /// True if the queued requests fill an entry.
     pub(super) fn is_full_entry(&self, bytes_max: usize) -> bool {
         self.queued_bytes >= bytes_max
