@@ -8,6 +8,7 @@ use wire::{Duration, Hash, Message, PeerId};
 
 const COMPUTER_PEER: PeerId = PeerId(77);
 const LIST: ListAsking = ListAsking {
+    served: None,
     computer: Hash([7; 32]),
     is_uploading: false,
 };

@@ -23,9 +23,9 @@ def cluster(start_cluster, kind):
 
 
 @contextmanager
-def far_away(machine):
+def far_away(machine, delay=DELAY):
     """Yields the traffic of a machine while its link has a delay."""
-    machine.link.delay = DELAY
+    machine.link.delay = delay
     try:
         with machine.link.measure() as traffic:
             yield traffic
@@ -192,19 +192,45 @@ def test_a_new_worker_fetches_at_once_what_another_has_read(cluster, ann, packag
     assert traffic.bytes_down < 12 * MB
 
 
+def fewest_round_trips(cluster, ann, line, prepare="true"):
+    """The best of some runs, each with new connections. A slow job opens a stream, which counts."""
+    counts = []
+    for _ in range(3):
+        ann.ok(prepare)
+        ann.stop_serving_files()
+        with far_away(cluster.laptop, 5 * DELAY) as traffic:
+            ann.ok(line)
+        assert traffic.bytes_up < 0.1 * MB
+        counts.append(traffic.round_trips)
+    return min(counts)
+
+
 @pytest.mark.ci
 @pytest.mark.kinds("root")
-def test_an_edit_takes_few_round_trips_however_large_the_environment_is(cluster, ann, packages):
-    ann.write({"small.py": "print(1)\n"})
-    ann.ok("zg run -- python small.py")
+def test_a_run_takes_few_round_trips_however_large_the_environment_is(cluster, ann, packages):
+    ann.write({"small.sh": "echo 1 | tee result\n"})
+    ann.ok("git init -q && zg submit --wait -- .venv/bin/python -c pass")
+    ann.ok("zg run -- true")
+    assert fewest_round_trips(cluster, ann, "zg run -- true") <= 7
 
-    # Its polls would be counted too.
-    ann.stop_serving_files()
-    ann.write({"small.py": "print(2)\n"})
-    with far_away(cluster.laptop) as traffic:
-        ann.ok("zg submit --hold -- python small.py")
-    assert traffic.round_trips <= 17
-    assert traffic.bytes_up < 0.1 * MB
+    edit = "echo >> small.sh; rm -f result"
+    command = "sh small.sh .venv/bin/python"
+    assert fewest_round_trips(cluster, ann, f"zg run -- {command}", edit) <= 11
+    assert fewest_round_trips(cluster, ann, f"zg run --get . -- {command}", edit) <= 14
+
+
+@pytest.mark.slow
+@pytest.mark.kinds("root")
+def test_an_edit_among_50000_files_stores_little(cluster, ann):
+    ann.write({f"{number // 20}/{number}.c": f"int n{number};\n" for number in range(50_000)})
+    ann.ok("git init -q && git -c core.bigFileThreshold=1 add . && zg run -- true")
+
+    before = ann.json("file list --all", "files")
+    ann.write({"7/140.c": "edited\n", "7/new.c": "new\n"})
+    ann.ok("zg run -- cat 7/140.c 7/141.c 7/new.c", "edited\nint n141;\nnew\n")
+    known = {file["id"] for file in before}
+    new = [file for file in ann.json("file list --all", "files") if file["id"] not in known]
+    assert 0 < sum(file["length"] for file in new) < 0.1 * MB
 
 
 @pytest.mark.slow

@@ -108,6 +108,11 @@ class Link:
         traffic.round_trips = total.chain["down"] // 2
         traffic.content_round_trips = content.chain["down"] // 2
 
+    def cut(self):
+        """Breaks the connections that are open now."""
+        for end, _ in list(self._connections):
+            shut_down(end)
+
     def close(self):
         # The listeners come first, so that no further connection is added.
         for sockets in [self._listeners, self._connections]:

@@ -43,6 +43,12 @@ def lines_of(output):
     return dict(re.findall(r"^(\S+): (.*)", output, re.M))
 
 
+def start_sshd(host):
+    options = " ".join(f"-o {option}" for option in SSHD_OPTIONS)
+    line = f"/usr/sbin/sshd -D -e -f /dev/null -h ~/host_key {options}"
+    host.root.start("sshd", line, "listening")
+
+
 class SshSite(AbstractContextManager):
     """The `hosts` h1, h2, ... and a `laptop`, on which `ann` is an ordinary user.
 
@@ -114,7 +120,7 @@ class SshSite(AbstractContextManager):
         host.owner = self._add_login(host, self.ann)
 
         host.root.ok("mkdir /run/sshd && ssh-keygen -q -t ed25519 -N '' -f ~/host_key")
-        self.start_sshd(host)
+        start_sshd(host)
         with open(self.ann.home / ".ssh/config", "a") as config:
             config.write(f"Host {host.name}\n    HostName {host.address}\n")
         return host
@@ -148,11 +154,6 @@ class SshSite(AbstractContextManager):
         host.owner.write({".ssh/id_ed25519": key, ".ssh/config": SSH_CONFIG})
         host.owner.ok("chmod 600 .ssh/id_ed25519")
 
-    def start_sshd(self, host):
-        options = " ".join(f"-o {option}" for option in SSHD_OPTIONS)
-        line = f"/usr/sbin/sshd -D -e -f /dev/null -h ~/host_key {options}"
-        host.root.start("sshd", line, "listening")
-
     def allow_sudo(self, host):
         require_root()
         host.root.ok(ALLOW_SUDO)
@@ -168,7 +169,7 @@ class SshSite(AbstractContextManager):
         # A machine that has sent its last ARP probe fails all connections for another second.
         for machine in [self.laptop, *self.hosts.values()]:
             machine.root.ok(f"ip neighbour flush to {host.address}")
-        self.start_sshd(host)
+        start_sshd(host)
 
     def traces(self):
         """The files of each host, and its processes other than sshd and the test's own."""

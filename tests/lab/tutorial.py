@@ -96,7 +96,10 @@ def screen(reader, command):
     lines = [line.split("\r\x1b[K")[-1] for line in uncolored.split("\r\n")]
     # A busy machine adds the first kind of line, and a machine without cgroups the next two. The
     # directories that are used in place depend on what the machine has besides the home.
-    situational = re.compile(r"job \d+ is waiting:|advice:|  next:|in place  ")
+    # A background upload ends before or after its job.
+    situational = re.compile(
+        r"job \d+ is waiting:|advice:|  next:|in place  |zg: stored |zg: the upload of "
+    )
     is_asked_for = command.startswith("zg explain")
     return [line for line in lines if line and (is_asked_for or not situational.match(line))]
 

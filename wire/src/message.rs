@@ -438,6 +438,8 @@ messages! {
         job_uuid: JobId;
         /// Start with a snapshot, because the sender has no state yet.
         is_fresh: bool;
+        /// If the job has a single chunk and has ended, send the record of that chunk too.
+        wants_record: bool;
     } body "None."
 
     /// Answers `watch` with the events of the log entries `(after, index]`, or with a snapshot as
@@ -454,7 +456,7 @@ messages! {
         /// `parts` messages with the same `request`.
         part: u16;
         parts: u16 = 1;
-    } body "`num_events` events (see below)."
+    } body "`num_events` events (see below). Then, for `wants_record`, a `ChunkRecord` or nothing."
 
     /// Starts an upload, or resumes the one with the same upload number.
     30 PutBegin "put_begin" from [Master Worker Storage Gateway Client] min 85 {

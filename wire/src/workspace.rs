@@ -13,6 +13,8 @@ use crate::{FileId, Hash, JobId, WallTime};
 
 /// The first byte of an encoded `FileRequest::Lookup`.
 const LOOKUP_MARK: &[u8] = b"?";
+/// The first byte of an encoded `FileRequest::Range`.
+const RANGE_MARK: &[u8] = b"@";
 /// Maximum number of a job's open file requests. Further requests are repeated later.
 pub const FILE_REQUESTS_MAX: usize = 1_000;
 /// Maximum number of a workspace's hidden paths.
@@ -157,23 +159,55 @@ pub enum FileRequest<'a> {
     Content(&'a Path),
     /// Whether an entry exists, and its attributes. These never need consent.
     Lookup(&'a Path),
+    /// Some bytes of a file of which other ranges have been uploaded (`content::ranges`).
+    Range {
+        path: &'a Path,
+        offset: u64,
+        length: u32,
+    },
 }
 
 impl<'a> FileRequest<'a> {
     /// Returns `None` unless the request has a normalized absolute path.
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
+        if let Some(rest) = bytes.strip_prefix(RANGE_MARK) {
+            return Self::decode_range(rest);
+        }
         match bytes.strip_prefix(LOOKUP_MARK) {
             Some(path) => is_plain_absolute(path).then(|| Self::Lookup(as_path(path))),
             None => is_workspace_path(bytes).then(|| Self::Content(as_path(bytes))),
         }
     }
 
-    /// Returns the path, after a `?` for a lookup. Messages have file requests in this form.
-    pub fn encode(self) -> Vec<u8> {
+    fn decode_range(bytes: &'a [u8]) -> Option<Self> {
+        let (numbers, path) = bytes.split_at(bytes.iter().position(|byte| *byte == b'/')?);
+        let (offset, length) = str::from_utf8(numbers).ok()?.split_once('+')?;
+
+        let range = Self::Range {
+            path: as_path(path),
+            offset: offset.parse().ok()?,
+            length: length.parse().ok()?,
+        };
+        (is_plain_absolute(path) && range.encode()[1..] == *bytes).then_some(range)
+    }
+
+    pub fn path(self) -> &'a Path {
         match self {
-            Self::Content(path) => path.as_os_str().as_encoded_bytes().to_vec(),
-            Self::Lookup(path) => [LOOKUP_MARK, path.as_os_str().as_encoded_bytes()].concat(),
+            Self::Content(path) | Self::Lookup(path) | Self::Range { path, .. } => path,
         }
+    }
+
+    /// Returns the path, after `?` for a lookup and after `@OFFSET+LENGTH` for a range. Messages
+    /// have file requests in this form.
+    pub fn encode(self) -> Vec<u8> {
+        let mark = match self {
+            Self::Content(_) => Vec::new(),
+            Self::Lookup(_) => LOOKUP_MARK.to_vec(),
+            Self::Range { offset, length, .. } => {
+                [RANGE_MARK, format!("{offset}+{length}").as_bytes()].concat()
+            }
+        };
+        [&mark, self.path().as_os_str().as_encoded_bytes()].concat()
     }
 }
 
@@ -186,6 +220,9 @@ pub struct WorkspaceUpload {
     /// The file requests that this upload resolves.
     #[bilrost(tag(2), encoding(plainbytes))]
     pub paths: Vec<Vec<u8>>,
+    /// True if the layer has only files of environments, which are not kept as the job's code.
+    #[bilrost(3)]
+    pub is_software: bool,
 }
 
 /// The file requests and uploads of a job.
@@ -220,6 +257,9 @@ pub struct AskingJobs {
     /// The jobs with open file requests.
     #[bilrost(tag(2), encoding(packed))]
     pub asking: Vec<JobId>,
+    /// The update for the job of `ListAsking::served`, if that job has open file requests.
+    #[bilrost(3)]
+    pub update: Option<WorkspaceUpdate>,
 }
 
 #[cfg(test)]
@@ -229,7 +269,13 @@ mod tests {
     #[test]
     fn a_file_request_has_a_normalized_absolute_path() {
         let path = Path::new("/data/ref");
-        for request in [FileRequest::Content(path), FileRequest::Lookup(path)] {
+        let range = FileRequest::Range {
+            path,
+            offset: 1 << 40,
+            length: 4_096,
+        };
+        assert_eq!(FileRequest::decode(b"@01+2/a"), None);
+        for request in [FileRequest::Content(path), FileRequest::Lookup(path), range] {
             assert_eq!(FileRequest::decode(&request.encode()), Some(request));
         }
         for bytes in ["", "?", "?/", "??/a", "?/a/../b", "a"] {

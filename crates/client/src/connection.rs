@@ -19,17 +19,21 @@ mod ssh_login;
 pub(crate) mod storage;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use content::segment::Segment;
+use content::tree::Tree;
 use node::core::Masters;
 use node::settings::Server;
 use node::signal::Stop;
 use node::ssh::Prompts;
 use node::{Clock, Endpoint, EndpointConfig, Frame, PeerClass};
-use wire::query::{GetStatus, TypedQuery};
+use wire::query::{AnyQuery, GetStatus, TypedQuery};
 use wire::record::{NodeRecord, SegmentRecord};
 use wire::{
-    BootNonce, Duration, ErrorCode, Instant, MasterAddress, NodeId, PeerId, Role, ToClient,
+    BootNonce, Duration, ErrorCode, FileId, Instant, Kind, MasterAddress, NodeId, PeerId, Role,
+    ToClient,
 };
 
 use crate::{ClientError, Cluster};
@@ -117,9 +121,15 @@ pub struct Connection {
     /// The most recently read segment. It is cached so that paging through a job's chunks reads
     /// each segment only once.
     pub(crate) last_segment: Option<(SegmentRecord, Segment)>,
+    /// The queries of `send_ahead` by request number, each with its answer once that has arrived.
+    ahead: BTreeMap<u64, (AnyQuery, Option<Frame>)>,
+    /// The trees that this process has built for its latest jobs, so that it need not download them.
+    pub own_trees: BTreeMap<FileId, Arc<Tree<Vec<u8>>>>,
     /// Position of the newest answer.
     position: Position,
     stop: Option<Stop>,
+    /// While another thread has this flag set, requests and transfers fail as after a signal.
+    pub interruption: Option<Arc<AtomicBool>>,
     /// Signals interrupt no request before this time.
     signals_deferred_until: Option<Instant>,
 }
@@ -194,8 +204,11 @@ impl Connection {
             jitter: upper | 1,
             index: 0,
             last_segment: None,
+            ahead: BTreeMap::new(),
+            own_trees: BTreeMap::new(),
             position: Position::default(),
             stop: None,
+            interruption: None,
             signals_deferred_until: None,
         })
     }
@@ -246,8 +259,16 @@ impl Connection {
         self.stop = None;
     }
 
-    /// Fails if a signal has arrived since `catch_signals`.
+    /// Fails if a signal has arrived since `catch_signals`, or if `interruption` is set.
     pub fn check_signals(&self) -> Result<(), ClientError> {
+        if self
+            .interruption
+            .as_ref()
+            .is_some_and(|flag| flag.load(Ordering::Relaxed))
+        {
+            return Err(ClientError::Interrupted);
+        }
+
         let deferred_until = self.signals_deferred_until;
         let is_deferred = deferred_until.is_some_and(|end| self.clock.now() < end);
         match self.stop {
@@ -286,6 +307,9 @@ impl Connection {
     ) -> Result<Option<Frame>, ClientError> {
         let request = self.next_request();
         let frame = build(request);
+        if frame.first() != Some(&(Kind::Query as u8)) {
+            self.ahead.clear();
+        }
         let start = self.clock.now();
         let mut deadline = start + timeout;
         let report_delay = match self.patience {
@@ -603,7 +627,8 @@ impl Connection {
         self.last_request
     }
 
-    /// Returns the received answers to `request` and to `probe`. Other messages are dropped.
+    /// Returns the received answers to `request` and to `probe`, and keeps those to the queries that
+    /// were sent ahead. Other messages are dropped.
     fn answers_to(&mut self, request: u64, probe: u64) -> Vec<(PeerId, Frame)> {
         let mut answers = Vec::new();
         self.endpoint
@@ -615,6 +640,12 @@ impl Connection {
                     // A master of 0.3.0 omits the number of a request that it does not know.
                     Ok(ToClient::Error(error, _)) if error.request == 0 => {
                         error.code == ErrorCode::UnknownType as u16
+                    }
+                    Ok(ToClient::Answer(fixed, _))
+                        if let Some((_, answer)) = self.ahead.get_mut(&fixed.request) =>
+                    {
+                        *answer = Some(frame);
+                        return;
                     }
                     Ok(answer) => [request, probe].contains(&answer.request()),
                     Err(_) => false,

@@ -15,6 +15,7 @@ mod outline;
 mod pattern;
 mod put;
 mod quota;
+pub mod ranges;
 pub mod reads;
 mod receipt;
 mod replica;

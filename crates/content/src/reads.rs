@@ -6,6 +6,7 @@
 //! ```
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use wire::result::Bundle;
 use wire::{DecodeError, FileAddress, FileId, Hash, Record};
@@ -16,6 +17,13 @@ pub const RECORD_SIZE_MAX: usize = 64 << 20;
 /// Python's bytecode directory, which any local run may create. It is ignored in listings, because
 /// its contents are derived from the sources, which are tracked.
 pub const BYTECODE_DIRECTORY: &str = "__pycache__";
+
+/// True for a module's cached bytecode. If Python cannot read that, it compiles the source.
+pub fn is_bytecode(path: &Path) -> bool {
+    path.parent()
+        .is_some_and(|above| above.ends_with(BYTECODE_DIRECTORY))
+        && path.extension().is_some_and(|ending| ending == "pyc")
+}
 
 const LENGTH_SIZE: u64 = 4;
 

@@ -7,7 +7,7 @@ use wire::EntryTime;
 
 /// The metadata of a file, which differs after any change of the file. A change within one tick of
 /// the file system's clock may go unnoticed, so users of a stamp wait until it has settled.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Stamp {
     #[bilrost(1)]
     pub device: u64,

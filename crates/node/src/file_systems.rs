@@ -34,7 +34,7 @@ const LOCAL_FUSE_TYPES: [&str; 8] = [
 ];
 
 /// A line of `/proc/self/mountinfo`.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Mount {
     id: u64,
     /// The mount on which this one is mounted; `None` if that mount is not listed.
@@ -52,7 +52,7 @@ pub struct Mount {
 }
 
 /// The mounts that this process sees.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Hash, Debug, Default)]
 pub struct MountTable {
     by_point: BTreeMap<PathBuf, Vec<Mount>>,
 }
@@ -137,10 +137,24 @@ impl MountTable {
             .is_some_and(|mount| mount.point == path)
     }
 
+    /// The mount points for which `is_remote_point` is true.
+    pub fn remote_points(&self) -> impl Iterator<Item = &Path> {
+        let mounts = self.by_point.iter();
+        let remote = mounts.filter(|(point, stack)| {
+            stack.iter().any(Mount::is_remote) && self.is_remote_point(point)
+        });
+        remote.map(|(point, _)| point.as_path())
+    }
+
     /// Resolves the symlinks of an absolute path up to the first remote mount, and appends the rest
     /// unchecked. Returns `None` if a local part does not exist.
     pub fn real_path(&self, path: &Path) -> Option<PathBuf> {
-        let mut real = PathBuf::from("/");
+        self.real_path_in(Path::new("/"), path)
+    }
+
+    /// Like `real_path`, for a path that is relative to a real and local directory.
+    pub fn real_path_in(&self, directory: &Path, path: &Path) -> Option<PathBuf> {
+        let mut real = directory.to_owned();
         let mut walk = PathWalk::new(path);
         let mut is_remote = false;
         while let Some(step) = walk.next() {

@@ -17,6 +17,7 @@ pub mod graph_file;
 mod inputs;
 mod local_files;
 mod observe;
+mod trees;
 mod upload;
 mod worker_data;
 
@@ -45,6 +46,7 @@ use crate::url::Import;
 use crate::workspace::sharing::Sharing;
 use build::Additions;
 pub use complete::with_followed_chunks;
+pub use trees::StagedTrees;
 
 /// The options that concern a submission as a whole.
 #[derive(Clone, Debug, Default)]
@@ -54,6 +56,18 @@ pub struct PrepareOptions {
     pub sources: Vec<PathBuf>,
     /// If true, the jobs are only planned, and their files are not stored.
     pub is_dry_run: bool,
+    pub purpose: Purpose,
+}
+
+/// What the caller does with the prepared jobs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Purpose {
+    /// It submits them with `StagedTrees::submit`, so saved trees need not be looked up first.
+    SubmitWithTrees,
+    #[default]
+    Submit,
+    /// It prints their definitions, which must be the same each time.
+    Print,
 }
 
 /// Jobs whose files are stored.
@@ -69,6 +83,7 @@ pub struct PreparedJobs {
     pub gets: BTreeMap<usize, ResultTarget>,
     /// For each job, which of its chunks run.
     pub plans: Vec<StagePlan>,
+    pub trees: StagedTrees,
 }
 
 impl Default for PreparedJobs {
@@ -80,6 +95,7 @@ impl Default for PreparedJobs {
             imports: Vec::new(),
             gets: BTreeMap::new(),
             plans: Vec::new(),
+            trees: StagedTrees::default(),
         }
     }
 }
@@ -102,8 +118,10 @@ struct DraftBuilder<'a> {
     referents: Referents,
     /// The programs, images and standard inputs that were read so far.
     files: BTreeMap<PathBuf, Staged>,
-    /// The trees and layers to store.
-    trees: Vec<upload::ReadTree>,
+    /// True if the trees of the same files may differ from those of an earlier command.
+    may_vary: bool,
+    /// True if there is only one job.
+    is_single: bool,
     /// The tables to store.
     tables: Vec<(Source, Staged)>,
     /// The content of this process's standard input, if a job needs it.
@@ -132,7 +150,7 @@ pub fn prepare(
     caller: Caller,
     notes: &dyn Notes,
 ) -> Result<PreparedJobs, Failure> {
-    let mut builder = DraftBuilder::new(connection, caller, notes);
+    let mut builder = DraftBuilder::new(connection, options, caller, notes);
     builder.add(with_script_options(request, notes)?)?;
     builder.finish(options)
 }
@@ -180,7 +198,12 @@ fn check_command_size(command: &[Text]) -> Result<(), Failure> {
 }
 
 impl<'a> DraftBuilder<'a> {
-    fn new(connection: &'a mut Connection, caller: Caller, notes: &'a dyn Notes) -> Self {
+    fn new(
+        connection: &'a mut Connection,
+        options: &PrepareOptions,
+        caller: Caller,
+        notes: &'a dyn Notes,
+    ) -> Self {
         Self {
             connection,
             notes,
@@ -191,7 +214,8 @@ impl<'a> DraftBuilder<'a> {
                 ..Referents::default()
             },
             files: BTreeMap::new(),
-            trees: Vec::new(),
+            may_vary: options.purpose != Purpose::Print,
+            is_single: true,
             tables: Vec::new(),
             stdin: None,
             local_files: Vec::new(),
@@ -212,7 +236,10 @@ impl<'a> DraftBuilder<'a> {
         let submission = Submission::of(&request, self.caller);
 
         let seen = self.observe(&request, submission, &rows, here)?;
-        let mode = Mode::choose(&request, self.caller, submission, &seen.surroundings)?;
+        let mut mode = Mode::choose(&request, self.caller, submission, &seen.surroundings)?;
+        if self.is_single && rows.array.count() == 1 {
+            mode = mode.of_single_chunk(&request);
+        }
         let job = ObservedJob {
             request: &request,
             rows: &rows,
@@ -222,7 +249,7 @@ impl<'a> DraftBuilder<'a> {
             mode: &mode,
         };
 
-        let mut selection = select(job, self.notes)?;
+        let mut selection = select(job)?;
         if mode.needs_copy_consent(&request, &seen.surroundings, &selection.project) {
             copy_consent::ask(self.connection, self.notes, &seen.surroundings.sharing)?;
         }
@@ -292,9 +319,7 @@ impl<'a> DraftBuilder<'a> {
             notes.extend(consent.note);
         }
         self.add_objects(job, &selection.urls, &mut additions)?;
-        additions
-            .inputs
-            .extend(self.stage_trees(request, selection)?);
+        additions.inputs.extend(self.stage_trees(job, selection)?);
 
         for note in notes {
             self.add_note(&note);
@@ -334,9 +359,10 @@ impl<'a> DraftBuilder<'a> {
 
         self.sources.extend_from_slice(&options.sources);
         let trees = self
+            .prepared
             .trees
-            .iter()
-            .map(|read| (read.tree.staged().file, read.tree.tree()));
+            .trees()
+            .map(|(file, tree)| (file, &**tree));
         let new = NewJobs {
             tables: &self.prepared.tables,
             files: &self.local_files,
@@ -360,7 +386,8 @@ impl<'a> DraftBuilder<'a> {
         }
 
         self.add_new_reminders()?;
-        self.upload()
+        let is_optimistic = options.purpose == Purpose::SubmitWithTrees && options.resume.is_none();
+        self.upload(is_optimistic)
             .map_err(|failure| self.with_largest_jobs(failure))?;
         for Import { draft, summary, .. } in &self.imports {
             let submitted = self.connection.submit(draft)?;

@@ -117,6 +117,8 @@ pub(crate) struct Mode {
     pub inherits: bool,
     /// True if most files can be left to file requests, instead of being stored with the job.
     pub stores_little: bool,
+    /// True if the job may start before its new environments are stored.
+    pub starts_early: bool,
     /// True if the workers cannot mount the live files of this computer, but have them anyway.
     has_live_files_in_place: bool,
 }
@@ -186,8 +188,20 @@ impl Mode {
             inherits,
             // A file that is not stored cannot be compared with what an earlier run has read.
             stores_little: caller.is_attended() && !request.is_cached(),
+            starts_early: false,
             has_live_files_in_place,
         })
+    }
+
+    /// The mode of a job that is submitted by itself, and has a single chunk.
+    pub(crate) fn of_single_chunk(self, request: &JobRequest) -> Self {
+        // Members that wait for files could miss the deadline for connecting to each other.
+        let starts_early =
+            self.stores_little && self.delivery == Delivery::Mount && request.nodes.is_none();
+        Self {
+            starts_early,
+            ..self
+        }
     }
 
     /// True if chunks get a copy of the selected files, because those would otherwise need a mount.

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use client::JobRequest;
-use client::report::{Failure, Notes};
+use client::report::Failure;
 use client::request::Text;
 use content::PathPattern;
 use job::without_dots;
@@ -26,6 +26,7 @@ use crate::mode::Mode;
 use crate::surroundings::{Here, Inputs, Surroundings};
 use crate::table::LocalRows;
 use crate::tree::FileSet;
+use crate::workspace::environment_layer::EnvironmentLayer;
 use crate::workspace::policy::Grants;
 use crate::workspace::records::WorkspaceRecord;
 use chunk_files::ChunkFiles;
@@ -57,6 +58,8 @@ pub(crate) struct SelectedTree {
     pub set: FileSet,
     /// The tree's name in the upload summary, or `None` if the user named these files.
     pub title: Option<String>,
+    /// Set if this is the layer of an environment.
+    pub environment: Option<EnvironmentLayer>,
 }
 
 #[derive(Default)]
@@ -87,16 +90,14 @@ struct JobFiles<'a> {
     here: &'a Here,
     chunks: ChunkFiles,
     command: CommandPaths,
-    notes: &'a dyn Notes,
 }
 
-pub(crate) fn select(job: ObservedJob<'_>, notes: &dyn Notes) -> Result<Selection, Failure> {
+pub(crate) fn select(job: ObservedJob<'_>) -> Result<Selection, Failure> {
     let files = JobFiles {
         job,
         here: &job.surroundings.here,
         chunks: ChunkFiles::find(job)?,
         command: CommandPaths::find(job)?,
-        notes,
     };
 
     let mut selection = if !job.mode.files.wants_workspace() {

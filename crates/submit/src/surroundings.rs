@@ -14,6 +14,7 @@ use wire::job::JobMount;
 
 use crate::local::LocalInput;
 use crate::url::ImportedUrl;
+use crate::workspace::index::IndexAhead;
 use crate::workspace::sharing::Sharing;
 use crate::workspace::{UserRules, places};
 
@@ -30,6 +31,7 @@ pub(crate) struct Surroundings {
     pub computer: Hash,
     /// For a cached job that is attended and has no repository: the projects of the earlier jobs.
     pub earlier_projects: Vec<Tree<Vec<u8>>>,
+    pub index: IndexAhead,
 }
 
 /// The values of `--input`, `--software` and `--stdin`, sorted by where their files are.

@@ -5,35 +5,35 @@
 //! implies that all its files are stored. The tree of an unchanged set is not built again
 //! (`reuse.rs`).
 
+mod batch;
+mod cache;
 mod hash_index;
 mod ignore_files;
 mod layer;
 mod pack;
 mod reuse;
+mod status;
 mod walk;
 
 use std::cell::LazyCell;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use client::{BatchFile, ClientError, Connection, Found, Staged, Trust};
-use content::tree::{Tree, TreeFile};
+use client::{ClientError, Connection, Staged, Trust};
+use content::tree::{Tree, TreeError, TreeFile};
 use content::{Source, hash_bytes};
-use wire::{FileId, Hash};
+use wire::{FileId, Hash, WallTime};
 
+pub(crate) use batch::{put_changes, put_for_job, put_trees};
+pub(crate) use cache::{CacheFile, cache_directory, replace_cached};
 pub use hash_index::HashIndex;
-pub(crate) use hash_index::{FileStamp, ResultDirectories, cache_directory, replace_cached};
-pub(crate) use ignore_files::{IgnoreFiles, ZG_IGNORE};
+pub(crate) use hash_index::{FileStamp, ResultDirectories};
+pub(crate) use ignore_files::{GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
 use pack::Contents;
+pub(crate) use reuse::{Difference, SavedTree};
+pub use status::FileStatus;
+pub(crate) use status::{changed_at, is_settled};
 pub use walk::{FileSet, SymlinkRule, WalkRules};
-
-/// Maximum number of trees in a batch that shares round trips, and the maximum number of stored
-/// files and bytes of each such tree.
-const TREES_PER_BATCH_MAX: usize = 12;
-const SMALL_PARTS_MAX: usize = 128;
-const SMALL_SIZE_MAX: u64 = 32 << 20;
-/// Like `SMALL_PARTS_MAX`, for a reused tree. It is probably stored, so that claiming each of its
-/// files would be wasted.
-const REUSED_PARTS_MAX: usize = 4;
 
 /// Local files, as they were when they were read.
 #[derive(Debug)]
@@ -41,22 +41,21 @@ pub struct LocalTree {
     /// The path that identifies the tree in error messages.
     root: PathBuf,
     set: FileSet,
-    tree: Tree<Vec<u8>>,
+    tree: Arc<Tree<Vec<u8>>>,
     hash: Hash,
     /// The index that may have supplied hashes.
-    index: Option<PathBuf>,
-    /// The file in which the tree is kept for reuse.
-    saved_in: Option<PathBuf>,
-    /// True if the tree was loaded from that file.
-    is_reused: bool,
+    index: CacheFile,
+    /// A time before any of the files was read.
+    read_at: WallTime,
 }
 
 impl LocalTree {
     /// Hashes the files of a set that are not in `index`. `root` is the directory that they come
     /// from.
     pub fn read(root: &Path, mut set: FileSet, index: &mut HashIndex) -> Result<Self, ClientError> {
+        let read_at = node::Clock::new().wall();
         let bytes = loop {
-            match pack::pack(&set, index, node::Clock::new().wall()) {
+            match pack::pack(&set, index, read_at) {
                 // Each file is copied at most once.
                 Err(_) if set.is_layer && set.copy_changed() => {}
                 packed => break packed?,
@@ -65,48 +64,34 @@ impl LocalTree {
         index.save();
 
         let hash = hash_bytes(&bytes);
-        Self::new(root, set, bytes, hash, index)
-    }
-
-    fn new(
-        root: &Path,
-        set: FileSet,
-        bytes: Vec<u8>,
-        hash: Hash,
-        index: &HashIndex,
-    ) -> Result<Self, ClientError> {
-        let tree = if set.is_layer {
-            Tree::decode_layer(bytes)
-        } else {
-            Tree::decode(bytes)
-        };
+        let tree = decode(bytes, &set);
         Ok(Self {
             root: root.to_owned(),
+            tree: Arc::new(
+                tree.map_err(|error| ClientError::not_storable(root, error.to_string()))?,
+            ),
             set,
-            tree: tree.map_err(|error| ClientError::not_storable(root, error.to_string()))?,
             hash,
-            index: index.file().map(Path::to_owned),
-            saved_in: None,
-            is_reused: false,
+            index: index.file().clone(),
+            read_at,
         })
     }
 
     /// The tree as a file to store.
     pub fn staged(&self) -> Staged {
-        let parts_length = Some(self.tree.parts_length());
-        Staged {
-            is_tree: true,
-            parts_length,
-            ..Staged::whole(self.hash, self.tree.bytes().len() as u64)
-        }
+        staged_of(&self.tree, self.hash)
     }
 
-    pub fn tree(&self) -> &Tree<Vec<u8>> {
+    pub fn tree(&self) -> &Arc<Tree<Vec<u8>>> {
         &self.tree
     }
 
+    pub(crate) fn into_set(self) -> FileSet {
+        self.set
+    }
+
     fn parts(&self) -> Vec<FileId> {
-        self.tree.files().iter().map(TreeFile::file).collect()
+        parts_of(&self.tree)
     }
 
     fn staged_parts(&self) -> impl Iterator<Item = Staged> {
@@ -118,91 +103,31 @@ impl LocalTree {
         Contents::new(&self.set, &self.tree)
     }
 
-    fn is_small(&self) -> bool {
-        let parts_max = if self.is_reused {
-            REUSED_PARTS_MAX
-        } else {
-            SMALL_PARTS_MAX
-        };
-        self.tree.files().len() <= parts_max && self.stored_length() <= SMALL_SIZE_MAX
-    }
-
     /// Bytes to store if nothing is stored yet, including the tree.
     pub(crate) fn stored_length(&self) -> u64 {
         self.tree.parts_length() + self.staged().length
     }
 }
 
-/// Like `put_tree`, for several trees. Small trees share their round trips. A tree that is
-/// already stored costs one request to the masters, however large it is.
-pub(crate) fn put_trees(
-    connection: &mut Connection,
-    trees: &mut [&mut LocalTree],
-) -> Result<Vec<bool>, ClientError> {
-    let mut are_new = Vec::with_capacity(trees.len());
-    for trees in trees.chunks_mut(TREES_PER_BATCH_MAX) {
-        let outcomes = match put_small_trees(connection, trees) {
-            Err(error @ ClientError::NoStorage { .. }) => return Err(error),
-            // A file may have changed. `put_tree` deals with that.
-            Err(error) if !error.affects_all() => vec![None; trees.len()],
-            outcomes => outcomes?,
-        };
-
-        for (tree, is_new) in trees.iter_mut().zip(outcomes) {
-            are_new.push(is_new.map_or_else(|| put_tree(connection, tree, Trust::Known), Ok)?);
-        }
+fn decode(bytes: Vec<u8>, set: &FileSet) -> Result<Tree<Vec<u8>>, TreeError> {
+    if set.is_layer {
+        Tree::decode_layer(bytes)
+    } else {
+        Tree::decode(bytes)
     }
-    Ok(are_new)
 }
 
-/// Returns for each tree whether it was new, or `None` if it is large and not stored.
-fn put_small_trees(
-    connection: &mut Connection,
-    trees: &[&mut LocalTree],
-) -> Result<Vec<Option<bool>>, ClientError> {
-    let parts: Vec<Vec<FileId>> = trees.iter().map(|tree| tree.parts()).collect();
-
-    // Each file is paired with the index of its tree and, unless it is the tree itself, with its
-    // position in that tree.
-    let mut files = Vec::new();
-    let mut origins = Vec::new();
-    for (number, (tree, parts)) in trees.iter().zip(&parts).enumerate() {
-        if tree.is_small() {
-            for (position, staged) in tree.staged_parts().enumerate() {
-                files.push(BatchFile { staged, parts: &[] });
-                origins.push((number, Some(position)));
-            }
-        }
-        let staged = tree.staged();
-        files.push(BatchFile { staged, parts });
-        origins.push((number, None));
+fn staged_of(tree: &Tree<Vec<u8>>, hash: Hash) -> Staged {
+    Staged {
+        is_tree: true,
+        parts_length: Some(tree.parts_length()),
+        ..Staged::whole(hash, tree.bytes().len() as u64)
     }
+}
 
-    let mut outcomes = Vec::new();
-    let mut missing = Vec::new();
-    for (at, found) in connection
-        .find_each(&files, Trust::Known)?
-        .into_iter()
-        .enumerate()
-    {
-        let (number, position) = origins[at];
-        let is_settled = trees[number].is_small() || found == Found::Stored;
-        if is_settled && found != Found::Stored {
-            missing.push(at);
-        }
-        if position.is_none() {
-            outcomes.push(is_settled.then_some(found == Found::Nowhere));
-        }
-    }
-
-    let contents = Vec::from_iter(trees.iter().map(|tree| LazyCell::new(|| tree.contents())));
-    connection.upload_batch(&files, &missing, Trust::Known, |at| {
-        Ok(match origins[at] {
-            (number, Some(position)) => contents[number].source(position),
-            (number, None) => Source::of_bytes(trees[number].tree.bytes().clone()),
-        })
-    })?;
-    Ok(outcomes)
+/// The stored files that a tree lists.
+pub(crate) fn parts_of(tree: &Tree<Vec<u8>>) -> Vec<FileId> {
+    tree.files().iter().map(TreeFile::file).collect()
 }
 
 /// Stores the files of a directory that are not stored yet. Returns false if the tree was
@@ -252,9 +177,7 @@ fn put_tree_once(
             ..
         } => {
             // A file may have changed without a change to its timestamps.
-            for file in tree.index.iter().chain(&tree.saved_in) {
-                let _ = std::fs::remove_file(file);
-            }
+            tree.index.remove();
             ClientError::changed(&tree.root)
         }
         other => other,

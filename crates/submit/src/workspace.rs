@@ -6,9 +6,13 @@
 //! See `doc/internals/decisions/0032-workspaces.md`.
 
 pub mod agent;
-pub(crate) mod bytecode;
+pub mod background;
+mod bytecode;
+pub(crate) mod environment_layer;
 pub(crate) mod git;
+pub(crate) mod index;
 pub(crate) mod kinds;
+mod listing;
 pub mod live;
 mod other_host;
 mod parallel;
@@ -16,13 +20,17 @@ pub(crate) mod parts;
 pub(crate) mod places;
 pub(crate) mod policy;
 pub(crate) mod protected;
+mod read_ahead;
 pub(crate) mod records;
+mod resubmit;
 pub(crate) mod rules;
 pub(crate) mod scan;
+mod served_job;
 pub mod sharing;
 pub(crate) mod software;
 mod upload;
 
 pub use records::{Decisions, Wait, WaitCause, computer_id};
+pub use resubmit::complete_environments;
 pub use rules::{Rule, UserRules, shipped_rules};
 pub use upload::UPLOADED_SIZE_MAX;

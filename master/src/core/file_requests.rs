@@ -24,6 +24,8 @@ const HOLD_MAX: Duration = Duration::from_secs(3 * 86_400);
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of jobs in an answer to `ListAsking`.
 const ASKING_MAX: usize = 10_000;
+/// Maximum size of the update in such an answer, in bytes.
+const UPDATE_SIZE_MAX: usize = 1 << 20;
 /// Time for which a `ListAsking` is parked. It is shorter than the client's resend interval.
 const PARK_TIME: Duration = Duration::from_millis(800);
 
@@ -100,7 +102,25 @@ impl Core {
         Ok(news)
     }
 
-    pub(super) fn asking_jobs(&mut self, by: Caller, list: ListAsking, now: Instant) -> AskingJobs {
+    pub(super) fn asking_jobs_with_update(
+        &mut self,
+        by: Caller,
+        list: ListAsking,
+        now: Instant,
+        wall: WallTime,
+    ) -> AskingJobs {
+        let mut jobs = self.asking_jobs(by, list, now);
+        if let Some((job, known)) = list.served.filter(|(job, _)| jobs.asking.contains(job)) {
+            let paths = Vec::new();
+            let update = self.workspace_update(by, &RequestFiles { job, known, paths }, now, wall);
+            jobs.update = update
+                .ok()
+                .filter(|update| update.to_record().len() <= UPDATE_SIZE_MAX);
+        }
+        jobs
+    }
+
+    fn asking_jobs(&mut self, by: Caller, list: ListAsking, now: Instant) -> AskingJobs {
         let computer = (by.account(), list.computer);
 
         let mut jobs = AskingJobs::default();
@@ -167,7 +187,8 @@ impl Core {
     fn answer_parked(&mut self, is_due: impl Fn(&ParkedQuery) -> bool, turn: &mut Turn<'_>) {
         let parked = &mut self.computers.parked;
         for (from, query) in Vec::from_iter(parked.extract_if(.., |_, query| is_due(query))) {
-            let jobs = self.asking_jobs(query.by, query.list, turn.now);
+            let wall = self.state.stamp.max(turn.wall);
+            let jobs = self.asking_jobs_with_update(query.by, query.list, turn.now, wall);
             self.send_answer(from, query.request, &jobs.to_record(), turn);
         }
     }

@@ -31,6 +31,8 @@ use super::state::Caller;
 use super::state::access::owns;
 use page::{after_previous, by_position, numbered, page_of};
 
+pub(super) use chunks::only_ended_chunk;
+
 /// Maximum size of an answer in bytes. A single record may exceed the page size, but must fit into
 /// a message.
 const ANSWER_SIZE_MAX: usize = FRAME_SIZE_MAX - KIB;
@@ -211,7 +213,10 @@ impl Core {
             AnyQuery::RequestFiles(ask) => {
                 encoded(ask, self.workspace_update(by, ask, asker.now, asker.wall)?)
             }
-            AnyQuery::ListAsking(list) => encoded(list, self.asking_jobs(by, *list, asker.now)),
+            AnyQuery::ListAsking(list) => encoded(
+                list,
+                self.asking_jobs_with_update(by, *list, asker.now, asker.wall),
+            ),
             AnyQuery::FindWanted(find) => encoded(find, self.wanted_workers(asker, find)),
             AnyQuery::FindShared(find) => encoded(find, self.shared_directories(asker, find)?),
             AnyQuery::ShareReads(share) => encoded(share, self.share_reads(by, share)?),

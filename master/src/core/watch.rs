@@ -16,6 +16,7 @@ use wire::{
 
 use super::event::{ErrorReply, Turn};
 use super::fair_shares::{Owner, Shares};
+use super::query::only_ended_chunk;
 use super::state::access::may_see;
 use super::state::{AcceptedJob, Caller, Epoch, State, event_ranges, placed_event};
 use super::variables::decrypt_event;
@@ -59,6 +60,7 @@ struct OpenWatch {
     request: u64,
     topic: Topic,
     after: u64,
+    wants_record: bool,
     deadline: Instant,
 }
 
@@ -212,6 +214,7 @@ impl Watchers {
             after,
             job_uuid: job,
             is_fresh,
+            wants_record,
             ..
         } = *fixed;
         let topic = if job.is_nil() {
@@ -235,6 +238,7 @@ impl Watchers {
             request,
             topic,
             after,
+            wants_record,
             deadline: turn.now + hold,
         };
         // The watcher may have read a log that no longer exists.
@@ -392,7 +396,7 @@ impl WatchSource<'_> {
             is_snapshot: true,
             ..WatchBatch::DEFAULT
         };
-        self.send_parts(watch.from, batch, &events, turn);
+        self.send_parts(watch.from, batch, &events, &[], turn);
     }
 
     /// Sends the events up to `index`.
@@ -403,12 +407,29 @@ impl WatchSource<'_> {
             index,
             ..WatchBatch::DEFAULT
         };
-        self.send_parts(watch.from, batch, events, turn);
+        self.send_parts(watch.from, batch, events, &self.record_for(watch), turn);
+    }
+
+    /// The encoded record that follows the events of an answer, or no bytes.
+    fn record_for(&self, watch: &OpenWatch) -> Vec<u8> {
+        let job = match watch.topic {
+            Topic::Job(job) if watch.wants_record => self.state.jobs.get(&job),
+            Topic::Job(_) | Topic::Dispatch => None,
+        };
+        let record = job.and_then(only_ended_chunk);
+        record.map_or_default(|record| record.to_record())
     }
 
     /// Sends events in as many messages as necessary, at least one. `batch` has the fields that all
-    /// messages share.
-    fn send_parts(&self, to: PeerId, batch: WatchBatch, events: &[&[u8]], turn: &mut Turn<'_>) {
+    /// messages share, and each ends with `record`.
+    fn send_parts(
+        &self,
+        to: PeerId,
+        batch: WatchBatch,
+        events: &[&[u8]],
+        record: &[u8],
+        turn: &mut Turn<'_>,
+    ) {
         let all = parts(events);
         for (part, events) in (0..).zip(&all) {
             let num_events = events.len() as u32;
@@ -420,7 +441,9 @@ impl WatchSource<'_> {
                 parts,
                 ..batch
             };
-            turn.send(to, fixed.frame(turn.node, &events.concat()));
+            let mut body = events.concat();
+            body.extend_from_slice(record);
+            turn.send(to, fixed.frame(turn.node, &body));
         }
     }
 }

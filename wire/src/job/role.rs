@@ -48,10 +48,14 @@ pub enum TablePart {
 pub enum LayerKind {
     /// The project's small stored files.
     Project,
+    /// The entries that are new or changed since `Project` was stored. It comes just before that.
+    ProjectEdits,
     /// The project's large stored files.
     LargeFiles,
     /// One environment. The number tells those of a job apart.
     Software(usize),
+    /// Like `Software`, but most of the files are only listed, and are uploaded while the job runs.
+    ListedSoftware(usize),
     /// The files of `--input` that keep their paths.
     Inputs,
     /// The files of `--input` that get other paths.
@@ -66,12 +70,35 @@ pub enum LayerKind {
     Hints,
     /// The last layer, with the directories and the files that are not stored.
     Listing,
+    /// Like `ProjectEdits`, for `Listing`.
+    ListingEdits,
     /// A layer that another client has named.
     Other,
 }
 
+impl LayerKind {
+    /// The kind of the layer that has the edits of this one, if it can have such a layer.
+    pub fn edits(self) -> Option<Self> {
+        match self {
+            Self::Project => Some(Self::ProjectEdits),
+            Self::Listing => Some(Self::ListingEdits),
+            _ => None,
+        }
+    }
+
+    /// The kind that this layer would have, or be part of, if its files were stored in one layer.
+    pub fn whole(self) -> Self {
+        match self {
+            Self::ProjectEdits => Self::Project,
+            Self::ListingEdits => Self::Listing,
+            Self::ListedSoftware(number) => Self::Software(number),
+            other => other,
+        }
+    }
+}
+
 /// The roles that have one name.
-const NAMES: [(InputRole<'static>, &str); 16] = [
+const NAMES: [(InputRole<'static>, &str); 18] = [
     (InputRole::Program, "program"),
     (InputRole::Stdin, "stdin"),
     (InputRole::Image, "image"),
@@ -82,6 +109,10 @@ const NAMES: [(InputRole<'static>, &str); 16] = [
         "table/fingerprints",
     ),
     (InputRole::Layer(LayerKind::Project), "view/project"),
+    (
+        InputRole::Layer(LayerKind::ProjectEdits),
+        "view/project-edits",
+    ),
     (InputRole::Layer(LayerKind::LargeFiles), "view/large"),
     (InputRole::Layer(LayerKind::Inputs), "view/inputs"),
     (InputRole::Layer(LayerKind::Placed), "view/placed"),
@@ -93,6 +124,10 @@ const NAMES: [(InputRole<'static>, &str); 16] = [
     (InputRole::Layer(LayerKind::Settings), "view/settings"),
     (InputRole::Layer(LayerKind::Hints), "view/asked"),
     (InputRole::Layer(LayerKind::Listing), "view/listing"),
+    (
+        InputRole::Layer(LayerKind::ListingEdits),
+        "view/listing-edits",
+    ),
     (InputRole::Layer(LayerKind::Other), "view/other"),
 ];
 
@@ -100,6 +135,7 @@ const FACTOR: &str = "table/";
 const FACTOR_OF_RESULTS: &str = "table/results/";
 const LAYER: &str = "view/";
 const SOFTWARE: &str = "view/software-";
+const LISTED_SOFTWARE: &str = "view/listed-software-";
 const OUTSIDE: &str = "root";
 const DELETED: &str = "deleted";
 const SHADOWED: &str = "shadowed";
@@ -114,6 +150,8 @@ impl<'a> InputRole<'a> {
             *role
         } else if let Some(number) = parse_after(SOFTWARE, name) {
             Self::Layer(LayerKind::Software(number))
+        } else if let Some(number) = parse_after(LISTED_SOFTWARE, name) {
+            Self::Layer(LayerKind::ListedSoftware(number))
         } else if name.starts_with(LAYER.as_bytes()) {
             Self::Layer(LayerKind::Other)
         } else if let Some(position) = parse_after(FACTOR, name) {
@@ -133,6 +171,9 @@ impl<'a> InputRole<'a> {
             Self::Mount(path) => reserved(OUTSIDE, path),
             Self::Other(name) => reserved("", name),
             Self::Layer(LayerKind::Software(number)) => reserved(SOFTWARE, number.to_string()),
+            Self::Layer(LayerKind::ListedSoftware(number)) => {
+                reserved(LISTED_SOFTWARE, number.to_string())
+            }
             Self::Table(TablePart::Factor(position)) => reserved(FACTOR, position.to_string()),
             Self::Table(TablePart::FactorOfResults(file)) => {
                 reserved(FACTOR_OF_RESULTS, file.to_string())
@@ -158,7 +199,15 @@ impl<'a> InputRole<'a> {
     }
 
     pub fn is_software(self) -> bool {
-        matches!(self, Self::Layer(LayerKind::Software(_)))
+        matches!(self.whole_layer(), Some(LayerKind::Software(_)))
+    }
+
+    /// For a layer, its `LayerKind::whole`.
+    pub fn whole_layer(self) -> Option<LayerKind> {
+        match self {
+            Self::Layer(kind) => Some(kind.whole()),
+            _ => None,
+        }
     }
 }
 

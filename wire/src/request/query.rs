@@ -610,6 +610,10 @@ pub struct ListAsking {
     /// True while that computer is uploading, so that runs keep waiting.
     #[bilrost(2)]
     pub is_uploading: bool,
+    /// The job that was served last, and the number of its uploads that the sender has. This saves
+    /// the `RequestFiles` for that job.
+    #[bilrost(3)]
+    pub served: Option<(JobId, u32)>,
 }
 
 /// Finds out which of the listed workers the chunks of other accounts are waiting for.

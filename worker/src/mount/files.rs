@@ -39,6 +39,7 @@ use super::machine::MachineInodes;
 use super::policy::{FileFacts, IdleFiles, OpenCounts, OpenMode};
 use super::trace::Traces;
 use super::waiting::WaitingRequests;
+use super::workspace::Need;
 
 pub(super) use read::ReadRequest;
 use read_pins::ReadPins;
@@ -159,7 +160,8 @@ struct OpenFile {
     content: Content,
     /// Keeps the file in the cache while it is open.
     _pin: Option<Pin>,
-    /// The cache file with its state when it was opened; `None` if the file is empty.
+    /// The cache file with its state when it was opened; `None` if the file is empty, or comes in
+    /// ranges.
     cached: Option<(Arc<Cached>, Observation)>,
     /// The mode under which it is counted in `OpenInode`; `None` if it is not counted.
     counted: Option<OpenMode>,
@@ -356,12 +358,15 @@ impl<K: Kernel> FileServer<K> {
     ) {
         let missing = self.inodes().missing(inode, None);
         if let Some(missing) = missing {
+            if !missing.ranges.is_empty() {
+                return self.open_in_ranges(inode, reply);
+            }
             let server = self.clone();
             let then = move |answered| match answered {
                 Ok(()) => server.open(inode, reader, has_waited, reply),
                 Err(error) => K::fail_open(reply, error),
             };
-            return self.when_answered(inode, None, missing, reader, Box::new(then));
+            return self.when_answered(inode, Need::Content, missing, reader, Box::new(then));
         }
 
         let Some(content) = self.inodes().content(inode) else {
@@ -407,14 +412,7 @@ impl<K: Kernel> FileServer<K> {
                 OpenFile::new(inode, content, Some(pin), Some((cached, observation)), None);
             return self.opened(reply, open_file, None);
         }
-        let shared = {
-            let mut open = self.open.lock();
-            open.idle.remove(inode);
-            open.by_inode
-                .entry(inode)
-                .or_insert_with(OpenInode::new)
-                .clone()
-        };
+        let shared = self.shared_inode(inode);
         let mut open_inode = shared.lock();
         let mut mode = open_inode.counts.decide(facts);
         if mode == OpenMode::Wait {
@@ -465,6 +463,28 @@ impl<K: Kernel> FileServer<K> {
             open_file,
             open_inode.backing.as_ref().map(|(backing, _)| backing),
         );
+    }
+
+    /// The state that all opens of an inode share.
+    fn shared_inode(&self, inode: u64) -> Arc<Mutex<OpenInode<K>>> {
+        let mut open = self.open.lock();
+        open.idle.remove(inode);
+        open.by_inode
+            .entry(inode)
+            .or_insert_with(OpenInode::new)
+            .clone()
+    }
+
+    /// Opens a file of which only ranges are stored. Each read finds its own content.
+    fn open_in_ranges(&self, inode: u64, reply: K::OpenReply) {
+        // The kernel refuses passthrough while such an open lasts, even if the file is stored by then.
+        let shared = self.shared_inode(inode);
+        let mut open_inode = shared.lock();
+        open_inode.counts.cached += 1;
+
+        let content = Content::whole(FileId::NIL, None, 0);
+        let open_file = OpenFile::new(inode, content, None, None, Some(OpenMode::Cached));
+        self.opened(reply, open_file, None);
     }
 
     /// Opens the file once it is complete, or after a timeout.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,11 +49,29 @@ impl FetchedNews {
 /// Continues a kernel request, or fails it with an error number.
 pub(super) type Continuation = Box<dyn FnOnce(Result<(), i32>) + Send>;
 
+/// What a kernel request needs of an inode.
+pub(super) enum Need {
+    /// The names in a directory, or the bytes of a file. Any range shows that a file comes in ranges,
+    /// which meets this need too.
+    Content,
+    /// The entry with this name in a directory.
+    Name(Vec<u8>),
+    Range(Range<u64>),
+}
+
+impl Need {
+    pub(super) fn name(&self) -> Option<&[u8]> {
+        match self {
+            Self::Name(name) => Some(name),
+            Self::Content | Self::Range(_) => None,
+        }
+    }
+}
+
 /// A kernel request that is waiting for a file, a listing or a lookup.
 pub(super) struct WaitingUse {
     pub(super) inode: u64,
-    /// For a lookup, the name in the directory `inode`.
-    pub(super) name: Option<Vec<u8>>,
+    pub(super) need: Need,
     pub(super) path: PathBuf,
     /// The process id that the kernel has reported.
     pub(super) reader: u32,
@@ -62,10 +81,17 @@ pub(super) struct WaitingUse {
 
 impl WaitingUse {
     pub(super) fn file_request(&self) -> Vec<u8> {
-        match self.name {
-            Some(_) => FileRequest::Lookup(&self.path).encode(),
-            None => FileRequest::Content(&self.path).encode(),
-        }
+        let path = &self.path;
+        let request = match &self.need {
+            Need::Content => FileRequest::Content(path),
+            Need::Name(_) => FileRequest::Lookup(path),
+            Need::Range(bytes) => FileRequest::Range {
+                path,
+                offset: bytes.start,
+                length: (bytes.end - bytes.start) as u32,
+            },
+        };
+        request.encode()
     }
 
     pub(super) fn waited(&self) -> Duration {

@@ -1,9 +1,10 @@
 //! Sends typed queries to the masters, and reads the cluster's nodes and status.
 
 use job::NodeSelectionError;
+use node::Frame;
 use wire::capability_report::{CapabilityReport, NodeCapabilityReport};
 use wire::query::{
-    GetStatus, ListCapabilityReports, ListInputCounts, ListNodes, ListQuery, TypedQuery,
+    AnyQuery, GetStatus, ListCapabilityReports, ListInputCounts, ListNodes, ListQuery, TypedQuery,
 };
 use wire::record::{NodeInputs, NodeRecord, StatusRecord};
 use wire::{Duration, ErrorCode, MasterAddress, NodeId, Role, ToClient};
@@ -17,6 +18,27 @@ impl Connection {
         self.ask_with_interval(query, self.pacing.resend_interval)
     }
 
+    /// Sends a query without waiting, so that it shares the round trip of the next one. Its answer
+    /// serves one later `ask` of the same query, unless this connection changes or watches anything
+    /// first.
+    pub fn send_ahead<Q: TypedQuery>(&mut self, query: Q) {
+        let request = self.next_request();
+        let frame = query.frame(self.cluster.node, request, self.index);
+
+        // Without an answer, `ask` sends the query again.
+        let _ = self.endpoint.send(self.target(), frame);
+        self.ahead.insert(request, (query.into(), None));
+    }
+
+    fn take_answer_ahead<Q: TypedQuery>(&mut self, query: &Q) -> Option<Frame> {
+        let query: AnyQuery = query.clone().into();
+        let (_, (_, answer)) = self
+            .ahead
+            .extract_if(.., |_, (sent, _)| *sent == query)
+            .next()?;
+        answer
+    }
+
     /// Like `ask`. `interval` is the time until the query is first sent again.
     pub(crate) fn ask_with_interval<Q: TypedQuery>(
         &mut self,
@@ -26,9 +48,12 @@ impl Connection {
         let sender = self.cluster.node;
         let index = self.index;
         let timeout = self.timeout.min(self.query_timeout);
-        let frame = self.request_within(interval, timeout, |request| {
-            query.frame(sender, request, index)
-        })?;
+        let frame = match self.take_answer_ahead(query) {
+            Some(frame) => frame,
+            None => self.request_within(interval, timeout, |request| {
+                query.frame(sender, request, index)
+            })?,
+        };
         let ToClient::Answer(_, body) = ToClient::decode(&frame)? else {
             return Err(ClientError::Protocol(
                 "unexpected message in answer to a query".into(),

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use content::ReplicaAddress;
 use node::Frame;
 use wire::record::NodeRecord;
-use wire::{Duration, ErrorCode, FileId, FixedPart, HaveRequest, NodeId, PeerId, Role, ToClient};
+use wire::{
+    Duration, ErrorCode, FileId, FixedPart, HaveRequest, NodeId, NodeState, PeerId, Role, ToClient,
+};
 
 use crate::{ClientError, Connection};
 
@@ -36,8 +38,20 @@ impl Connection {
         }
     }
 
+    /// The storage node that receives uploads at first.
+    pub fn first_storage_node(&mut self) -> Result<NodeRecord, ClientError> {
+        Ok(self.known_storage_nodes()?.swap_remove(0))
+    }
+
+    /// True if the last list of nodes has storage nodes, and all are up. Then a file that the
+    /// masters have not recorded as lost can be read.
+    pub fn has_all_storage(&self) -> bool {
+        let storages = storages_among(self.listed_nodes.clone());
+        storages.is_ok_and(|nodes| nodes.iter().all(|node| node.state == NodeState::Up))
+    }
+
     /// Connects to a storage node, unless it is connected.
-    pub(crate) fn connect_storage(&mut self, node: &NodeRecord) -> Result<PeerId, ClientError> {
+    pub fn connect_storage(&mut self, node: &NodeRecord) -> Result<PeerId, ClientError> {
         let ReplicaAddress {
             endpoint,
             key,
@@ -76,7 +90,7 @@ impl Connection {
         if let Some((_, peer)) = self.storage_node.and_then(|node| self.storages.get(&node)) {
             return Ok(*peer);
         }
-        let node = self.known_storage_nodes()?.swap_remove(0);
+        let node = self.first_storage_node()?;
         self.storage_node = Some(node.node);
         self.connect_storage(&node)
     }

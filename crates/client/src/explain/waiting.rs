@@ -216,6 +216,10 @@ impl Connection {
                 wire::bytes_text(&oldest.path),
                 job::allow_command(&workspace, path, !looks_private(path))
             ),
+            Some(FileRequest::Range { path, .. }) => format!(
+                "chunks wait for a part of {} from {computer}. {restart}",
+                wire::bytes_text(path.as_os_str().as_encoded_bytes())
+            ),
             Some(FileRequest::Lookup(path)) => format!(
                 "chunks wait for {computer} to look up {}. {restart}",
                 wire::bytes_text(path.as_os_str().as_encoded_bytes())

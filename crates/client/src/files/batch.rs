@@ -10,7 +10,9 @@
 use std::collections::BTreeSet;
 
 use content::{Put, PutContent, PutError, Source, upload_number};
+use wire::job::Input;
 use wire::limit::SHORT_GRACE_PERIOD;
+use wire::path::RelativePath;
 use wire::record::StoredFile;
 use wire::{
     Duration, ErrorCode, FileClass, FileId, FixedPart, Hash, Instant, NodeId, PeerId, RecordFile,
@@ -68,6 +70,20 @@ impl Staged {
             parts_length: None,
         }
     }
+
+    /// Describes the file as a job's input at this path.
+    pub fn to_input(self, path: RelativePath) -> Input {
+        Input {
+            hash: self.hash,
+            file_length: self.length,
+            piece: self.piece,
+            path,
+            executable: self.executable,
+            is_tree: self.is_tree,
+            modified_ns: None,
+            parts_length: self.parts_length,
+        }
+    }
 }
 
 /// Whether files that are stored already have to be verified.
@@ -96,6 +112,9 @@ pub enum Found {
     /// The file and all its parts are stored.
     Stored,
 }
+
+/// Builds the frame of a request from its number.
+type BuildFrame<'a> = &'a dyn Fn(u64) -> Vec<u8>;
 
 /// An upload in progress.
 struct OpenPut {
@@ -209,7 +228,19 @@ impl Connection {
         files: &[BatchFile<'_>],
         wanted: &[usize],
         trust: Trust,
+        source: impl FnMut(usize) -> Result<Source, ClientError>,
+    ) -> Result<(), ClientError> {
+        self.upload_batch_before(files, wanted, trust, source, None)
+    }
+
+    /// Like `upload_batch`. `next` builds a request that needs the files, and follows their records.
+    pub(crate) fn upload_batch_before(
+        &mut self,
+        files: &[BatchFile<'_>],
+        wanted: &[usize],
+        trust: Trust,
         mut source: impl FnMut(usize) -> Result<Source, ClientError>,
+        next: Option<BuildFrame<'_>>,
     ) -> Result<(), ClientError> {
         let staged: Vec<Staged> = files.iter().map(|file| file.staged).collect();
         let mut wanted = wanted.to_vec();
@@ -228,7 +259,7 @@ impl Connection {
             }
             stored.sort_by_key(|(at, _)| *at);
             let records = stored.iter().map(|(at, file)| (file, files[*at].parts));
-            self.record_each(records)?;
+            self.record_each(records, next.filter(|_| refusal.is_none()))?;
             if let Some(refusal) = refusal {
                 return Err(put_failed(refusal));
             }
@@ -474,10 +505,11 @@ impl Connection {
     }
 
     /// Records stored files with the masters, in order. Each file is paired with the files that it
-    /// lists.
+    /// lists. `next` is sent last.
     fn record_each<'a>(
         &mut self,
         stored: impl Iterator<Item = (&'a StoredFile, &'a [FileId])>,
+        next: Option<BuildFrame<'_>>,
     ) -> Result<(), ClientError> {
         let mut bodies = Vec::new();
         for (file, parts) in stored {
@@ -493,14 +525,16 @@ impl Connection {
         }
 
         let sender = self.cluster.node;
-        let build = |at: usize, request| {
-            RecordFile {
+        let build = |at: usize, request| match next {
+            Some(next) if at == bodies.len() => next(request),
+            Some(_) | None => RecordFile {
                 request,
                 ..RecordFile::DEFAULT
             }
-            .frame(sender, &bodies[at].bytes)
+            .frame(sender, &bodies[at].bytes),
         };
-        self.commit_each(bodies.len(), build).map(drop)
+        let count = bodies.len() + usize::from(next.is_some());
+        self.commit_each(count, build).map(drop)
     }
 }
 

@@ -138,7 +138,7 @@ impl Connection {
         self.finish_range(&mut list, part)
     }
 
-    fn whole_range(&mut self, file: FileId) -> Result<StoredRange, ClientError> {
+    pub(crate) fn whole_range(&mut self, file: FileId) -> Result<StoredRange, ClientError> {
         let record = self.file(file)?.ok_or_else(|| file_unknown(file))?;
         Ok(StoredRange::of_file(record.hash, record.length))
     }

@@ -1,10 +1,12 @@
 //! A job that has not been submitted: its spec, its program and its input files.
 
-use wire::job::{InputRole, JobBody, JobSpec, LayerKind};
+use std::ops::Range;
+
+use wire::job::{Input, JobBody, JobSpec, LayerKind};
 use wire::workspace::JobWorkspace;
 use wire::{FileId, FixedPart, JobId, NodeId, SubmitJob, limit};
 
-use crate::{ClientError, Staged};
+use crate::ClientError;
 
 /// A job that has not been submitted.
 #[derive(Debug, Clone)]
@@ -66,31 +68,57 @@ impl JobDraft {
             ..earlier.clone()
         };
 
-        // These two layers are the last inputs. The hints layer may be missing.
-        for kind in [LayerKind::Listing, LayerKind::Hints] {
-            if let Some(own) = self.spec.input_with(InputRole::Layer(kind)) {
-                self.inputs.remove(own);
-                self.spec.inputs.files.remove(own);
-            }
-        }
         for kind in [LayerKind::Hints, LayerKind::Listing] {
-            if let Some(at) = first.spec.input_with(InputRole::Layer(kind)) {
-                self.inputs.push(first.inputs[at]);
-                let input = first.spec.inputs.files[at].clone();
-                self.spec.inputs.files.push(input);
-            }
+            self.replace_layers(kind, first.layers_of(kind));
         }
     }
 
-    /// Replaces the file `old` with `new` in all inputs.
-    pub fn replace_input(&mut self, old: FileId, new: Staged) {
-        let inputs = self.inputs.iter_mut().zip(&mut self.spec.inputs.files);
-        for (file, input) in inputs.filter(|(file, _)| **file == old) {
-            *file = new.file;
-            input.hash = new.hash;
-            input.file_length = new.length;
-            input.parts_length = new.parts_length;
+    /// The files of all layers, in order.
+    pub fn layer_files(&self) -> Vec<FileId> {
+        let inputs = self.inputs.iter().zip(&self.spec.inputs.files);
+        let layers = inputs.filter(|(_, input)| input.is_layer());
+        layers.map(|(file, _)| *file).collect()
+    }
+
+    /// The layers whose `LayerKind::whole` is `kind`.
+    pub fn layers_of(&self, kind: LayerKind) -> Vec<(FileId, Input)> {
+        let inputs = self.inputs.iter().zip(&self.spec.inputs.files);
+        let layers = inputs.filter(|(_, input)| input.role().whole_layer() == Some(kind));
+        layers.map(|(file, input)| (*file, input.clone())).collect()
+    }
+
+    /// Puts other layers in place of the `layers_of` a kind. If there are none, they come just before
+    /// the listing, or else last.
+    pub fn replace_layers(&mut self, kind: LayerKind, layers: Vec<(FileId, Input)>) {
+        let inputs = &self.spec.inputs.files;
+        let position_of = |kind| {
+            inputs
+                .iter()
+                .position(|input| input.role().whole_layer() == Some(kind))
+        };
+        let start = position_of(kind)
+            .or(position_of(LayerKind::Listing))
+            .unwrap_or(inputs.len());
+
+        let end = start + self.layers_of(kind).len();
+        self.splice_inputs(start..end, layers);
+    }
+
+    /// Puts other inputs in place of those at these positions.
+    pub fn splice_inputs(&mut self, positions: Range<usize>, new: Vec<(FileId, Input)>) {
+        let inputs = &mut self.spec.inputs;
+        for position in [&mut inputs.program, &mut inputs.image, &mut inputs.stdin]
+            .into_iter()
+            .flatten()
+        {
+            if *position as usize >= positions.end {
+                *position = (*position as usize + new.len() - positions.len()) as u32;
+            }
         }
+
+        let (files, new): (Vec<FileId>, Vec<Input>) = new.into_iter().unzip();
+        self.inputs.splice(positions.clone(), files);
+        inputs.files.splice(positions, new);
     }
 
     /// Encodes the `submit_job` message.

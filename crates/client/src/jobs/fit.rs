@@ -90,9 +90,17 @@ pub enum FitRefusal {
 
 impl<'a> FitCheck<'a> {
     pub fn new(connection: &'a mut Connection) -> Result<Self, ClientError> {
+        let nodes = connection.nodes()?;
+        Self::of_nodes(connection, nodes)
+    }
+
+    pub(crate) fn of_nodes(
+        connection: &'a mut Connection,
+        nodes: Vec<NodeRecord>,
+    ) -> Result<Self, ClientError> {
         let mut workers = Vec::new();
         let mut lost = Vec::new();
-        for node in connection.nodes()? {
+        for node in nodes {
             if node.state == NodeState::Lost {
                 lost.push(node);
             } else if node.role == Role::Worker {

@@ -4,21 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use content::Source;
 use content::reads::BYTECODE_DIRECTORY;
 use content::tree::{Entry, EntryState, Tree};
 use content::workspace::{NodeContent, Workspace};
 use job::{ChunkValues, FilePlace, PlaceholderValues};
 use wire::job::{ChunkInput, InputRole, JobSpec, OutputRole};
 use wire::path::as_path;
-use wire::query::RequestFiles;
+use wire::query::{GetFile, RequestFiles};
 use wire::record::JobRecord;
 use wire::workspace::{WorkspaceUpdate, WorkspaceUpload};
 use wire::{
-    EntryKind, EntryTime, ErrorCode, ExtendWorkspace, FileAddress, FileId, FixedPart, Hash, JobId,
+    EntryKind, EntryTime, ErrorCode, ExtendWorkspace, FileId, FixedPart, Hash, JobId, NodeId,
     Record,
 };
 
-use crate::{ClientError, Connection, JobDraft, LoadedTable};
+use crate::{BatchFile, ClientError, Connection, JobDraft, LoadedTable, Trust};
+
+/// Maximum number of layers whose records are requested at once.
+const QUERIES_AHEAD_MAX: usize = 64;
 
 /// The compared attributes of each entry, by path.
 pub type FileContents = BTreeMap<Vec<u8>, EntryContent>;
@@ -292,17 +296,27 @@ pub fn first_difference<'a>(before: &'a FileContents, now: &'a FileContents) -> 
         .map(Vec::as_slice)
 }
 
+fn extension_frame(sender: NodeId, request: u64, job: JobId, upload: &WorkspaceUpload) -> Vec<u8> {
+    let fixed = ExtendWorkspace {
+        request,
+        job_uuid: job,
+        ..ExtendWorkspace::DEFAULT
+    };
+    fixed.frame(sender, &upload.to_record())
+}
+
 impl Connection {
     /// Reads the files that were stored with a job.
     pub fn sent_files(&mut self, draft: &JobDraft) -> Result<SentFiles, ClientError> {
         let table = self.load_table(draft)?;
+        let mut layers = self.layers(&draft.layer_files())?.into_iter();
         SentFiles::new(&draft.spec, table, |position| {
             let input = &draft.spec.inputs.files[position];
-            let file = draft.inputs[position];
             if input.is_layer() {
-                self.layer(file).map(Some)
+                Ok(layers.next())
             } else {
-                self.tree(file, input.file_length).map(Some)
+                self.tree(draft.inputs[position], input.file_length)
+                    .map(Some)
             }
         })
     }
@@ -310,10 +324,8 @@ impl Connection {
     /// Reads the layers that were stored with a job.
     pub fn workspace_of(&mut self, draft: &JobDraft) -> Result<Workspace, ClientError> {
         let mut workspace = Workspace::default();
-        for (file, input) in draft.inputs.iter().zip(&draft.spec.inputs.files) {
-            if input.is_layer() {
-                workspace.push(self.layer(*file)?);
-            }
+        for layer in self.layers(&draft.layer_files())? {
+            workspace.push(layer);
         }
         Ok(workspace)
     }
@@ -335,8 +347,9 @@ impl Connection {
         let draft = self.definition(job)?;
         let mut sent = self.sent_files(&draft)?;
         if draft.spec.project.workspace.is_some() {
-            for file in self.workspace_update(job.job, 0)?.layers {
-                sent.workspace.push(self.layer(file)?);
+            let uploads = self.workspace_update(job.job, 0)?.layers;
+            for layer in self.layers(&uploads)? {
+                sent.workspace.push(layer);
             }
         }
         Ok(sent)
@@ -344,8 +357,40 @@ impl Connection {
 
     /// Reads a stored layer.
     pub fn layer(&mut self, file: FileId) -> Result<Tree<Vec<u8>>, ClientError> {
-        let bytes = self.read_bytes(FileAddress { file, piece: None })?;
-        Tree::decode_layer(bytes).map_err(|error| ClientError::Protocol(format!("{file}: {error}")))
+        Ok(self.layers(&[file])?.swap_remove(0))
+    }
+
+    /// Reads stored layers, which share their round trips.
+    pub fn layers(&mut self, files: &[FileId]) -> Result<Vec<Tree<Vec<u8>>>, ClientError> {
+        let mut unknown = files.to_vec();
+        unknown.retain(|file| !self.own_trees.contains_key(file));
+
+        let mut ranges = Vec::new();
+        for batch in unknown.chunks(QUERIES_AHEAD_MAX) {
+            for file in &batch[1..] {
+                self.send_ahead(GetFile { file: *file });
+            }
+            for file in batch {
+                ranges.push(self.whole_range(*file)?);
+            }
+        }
+
+        let mut list = self.read_list(ranges.clone());
+        let mut ranges = ranges.into_iter();
+        let mut layers = Vec::new();
+        for file in files {
+            if let Some(tree) = self.own_trees.get(file) {
+                layers.push(Tree::clone(tree));
+                continue;
+            }
+
+            let range = ranges.next().expect("each unknown file has one");
+            let mut bytes = Vec::new();
+            self.read_range(&mut list, range, &mut bytes)?;
+            let layer = Tree::decode_layer(bytes);
+            layers.push(layer.map_err(|error| ClientError::Protocol(format!("{file}: {error}")))?);
+        }
+        Ok(layers)
     }
 
     /// Returns the pending file requests of a job, and its uploads after the first `known`.
@@ -365,15 +410,22 @@ impl Connection {
         upload: &WorkspaceUpload,
     ) -> Result<(), ClientError> {
         let sender = self.cluster.node;
-        let body = upload.to_record();
-        self.commit(|request| {
-            let fixed = ExtendWorkspace {
-                request,
-                job_uuid: job,
-                ..ExtendWorkspace::DEFAULT
-            };
-            fixed.frame(sender, &body)
-        })?;
+        self.commit(|request| extension_frame(sender, request, job, upload))?;
         Ok(())
+    }
+
+    /// Like `extend_workspace`, but first uploads the layer, which is the last of `files`. All of them
+    /// are recorded in the round trip that adds it.
+    pub fn upload_to_workspace(
+        &mut self,
+        job: JobId,
+        upload: &WorkspaceUpload,
+        files: &[BatchFile<'_>],
+        source: impl FnMut(usize) -> Result<Source, ClientError>,
+    ) -> Result<(), ClientError> {
+        let sender = self.cluster.node;
+        let extension = |request| extension_frame(sender, request, job, upload);
+        let all = Vec::from_iter(0..files.len());
+        self.upload_batch_before(files, &all, Trust::Known, source, Some(&extension))
     }
 }

@@ -3,7 +3,7 @@
 use job::WAIT_HINT;
 use wire::job::{Inherited, JobBody, JobSpec};
 use wire::query::{DecryptVariables, DefinitionPlace, GetDefinition};
-use wire::record::JobRecord;
+use wire::record::{JobRecord, NodeRecord};
 use wire::stream::ClientStdin;
 use wire::{ErrorCode, FileAddress, JobId, Message, ToClient};
 
@@ -86,7 +86,23 @@ impl Connection {
     ///
     /// Returns a warning if the jobs will wait because no worker serves this account.
     pub fn check_fit(&mut self, drafts: &[JobDraft]) -> Result<Option<&'static str>, ClientError> {
-        let mut check = FitCheck::new(self)?;
+        // Workers may have joined since the nodes were listed, so only a new list can refuse a job.
+        if !self.listed_nodes.is_empty()
+            && matches!(self.fit_among(self.listed_nodes.clone(), drafts), Ok(None))
+        {
+            return Ok(None);
+        }
+
+        let nodes = self.nodes()?;
+        self.fit_among(nodes, drafts)
+    }
+
+    fn fit_among(
+        &mut self,
+        nodes: Vec<NodeRecord>,
+        drafts: &[JobDraft],
+    ) -> Result<Option<&'static str>, ClientError> {
+        let mut check = FitCheck::of_nodes(self, nodes)?;
 
         // Only the masters know which workers a paid job, or the job of another account, may use.
         let is_checked = |spec: &&JobSpec| {

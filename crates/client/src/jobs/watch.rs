@@ -5,7 +5,9 @@ use wire::event::LogEvent;
 use wire::query::ListAsking;
 use wire::record::{ChunkRecord, JobRecord};
 use wire::workspace::AskingJobs;
-use wire::{ChunkRange, ChunkState, Duration, FixedPart, Instant, JobId, Reader, ToClient, Watch};
+use wire::{
+    ChunkRange, ChunkState, Duration, FixedPart, Instant, JobId, Reader, Record, ToClient, Watch,
+};
 
 use crate::{ClientError, Connection};
 
@@ -20,6 +22,8 @@ pub struct Change {
     pub index: u64,
     pub ended: Vec<ChunkRange>,
     pub job_ended: bool,
+    /// The record of the job's only chunk, if the job has ended.
+    pub record: Option<ChunkRecord>,
     /// True if events may be missing, in which case the caller must query the state.
     pub is_gap: bool,
 }
@@ -39,6 +43,7 @@ impl Connection {
                 request,
                 after,
                 job_uuid: job,
+                wants_record: true,
                 ..Watch::DEFAULT
             }
             .frame(sender, &[])
@@ -78,6 +83,9 @@ impl Connection {
                 }
             }
         }
+
+        let record = Some(from.rest()).filter(|bytes| !bytes.is_empty());
+        change.record = record.and_then(|bytes| ChunkRecord::from_record_lenient(bytes).ok());
         Ok(change)
     }
 

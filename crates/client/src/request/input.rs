@@ -271,25 +271,10 @@ impl JobDraft {
 
 /// Adds an input and returns its position.
 fn push(draft: &mut JobDraft, staged: Staged, path: RelativePath, executable: bool) -> u32 {
-    let Staged {
-        file,
-        hash,
-        length,
-        piece,
-        is_tree,
-        parts_length,
-        ..
-    } = staged;
-    draft.inputs.push(file);
+    draft.inputs.push(staged.file);
     draft.spec.inputs.files.push(Input {
-        hash,
-        file_length: length,
-        piece,
-        path,
         executable,
-        is_tree,
-        modified_ns: None,
-        parts_length,
+        ..staged.to_input(path)
     });
     draft.inputs.len() as u32 - 1
 }

@@ -9,7 +9,7 @@ use client::{Connection, JobDraft, JobRequest, Staged};
 use submit::workspace::live::{LiveServer, LiveWorkspace, Notice};
 use submit::{Caller, draft};
 use wire::JobId;
-use wire::job::{InputRole, LayerKind};
+use wire::job::LayerKind;
 use wire::stream::ClientStdin;
 
 use crate::Shared;
@@ -185,13 +185,12 @@ pub(super) fn notice_text(notice: &Notice) -> String {
 /// Gives a job the environments and the project's stored files of an earlier job, so that all
 /// processes run the same code.
 fn keep_code(draft: &mut JobDraft, earlier: &JobDraft) {
-    for (file, input) in earlier.inputs.iter().zip(&earlier.spec.inputs.files) {
-        let position = draft.spec.input_at(&input.path);
-        let is_code =
-            input.role().is_software() || input.role() == InputRole::Layer(LayerKind::Project);
-        if let Some(position) = position.filter(|_| is_code) {
-            draft.inputs[position] = *file;
-            draft.spec.inputs.files[position] = input.clone();
+    for input in &earlier.spec.inputs.files {
+        if let Some(kind @ (LayerKind::Project | LayerKind::Software(_))) =
+            input.role().whole_layer()
+            && !draft.layers_of(kind).is_empty()
+        {
+            draft.replace_layers(kind, earlier.layers_of(kind));
         }
     }
 }

@@ -208,6 +208,7 @@ pub(super) fn capability_report() -> Vec<u8> {
 /// Returns a client's upload in response to a worker's file request.
 pub(super) fn workspace_upload() -> Vec<u8> {
     let answer = workspace::WorkspaceUpload {
+        is_software: true,
         layer: Some(FileId::of(Hash([1; 32]))),
         paths: vec![b"/home/ann/data".to_vec()],
     };

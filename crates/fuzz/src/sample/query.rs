@@ -84,6 +84,7 @@ pub fn typed_queries() -> Vec<AnyQuery> {
         }
         .into(),
         ListAsking {
+            served: None,
             computer: wire::Hash([1; 32]),
             is_uploading: true,
         }

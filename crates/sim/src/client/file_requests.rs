@@ -54,6 +54,7 @@ impl Client {
         self.file_serving.next_at = Some(context.now + pause);
 
         let query = ListAsking {
+            served: None,
             computer: self.computer(),
             is_uploading: false,
         };
@@ -126,7 +127,12 @@ impl Client {
             job_uuid: job,
             ..ExtendWorkspace::DEFAULT
         };
-        let body = WorkspaceUpload { layer, paths }.to_record();
+        let body = WorkspaceUpload {
+            layer,
+            paths,
+            is_software: false,
+        }
+        .to_record();
         context.send(master, fixed.frame(self.node, &body));
     }
 }

@@ -50,7 +50,9 @@ pub fn prepare(
         .unwrap_or_default()
         .0;
 
-    let mut builder = DraftBuilder::new(connection, caller, notes);
+    let mut builder = DraftBuilder::new(connection, options, caller, notes);
+    builder.is_single = request.job.len() == 1;
+    builder.may_vary &= key.is_none();
     for GraphJob { place, request } in request
         .ordered(graph)
         .map_err(|error| Failure::from(error).at(&file))?

@@ -70,9 +70,12 @@ impl DraftBuilder<'_> {
         }
 
         let files = SentFiles::new(&draft.spec, LoadedTable::default(), |position| {
-            let mut trees = self.trees.iter().map(|read| &read.tree);
-            let found = trees.find(|tree| tree.staged().file == draft.inputs[position]);
-            Ok(found.map(|tree| tree.tree().clone()))
+            let found = self
+                .prepared
+                .trees
+                .trees()
+                .find(|(file, _)| *file == draft.inputs[position]);
+            Ok(found.map(|(_, tree)| tree.as_ref().clone()))
         })?;
         let fingerprints = Fingerprints::find(job.rows, compared, &files, &self.objects)?;
 

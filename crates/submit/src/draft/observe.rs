@@ -1,11 +1,15 @@
 //! Looks at everything that a request refers to, on this computer and in the cluster.
 
+use client::Connection;
 use client::JobRequest;
 use client::report::Failure;
 use client::request::{After, Begin, CacheChoice, Text};
 use job::{TemplateNames, is_url, split_template};
 use node::file_systems::{MountTable, top_directories};
+use wire::Record;
 use wire::path::as_path;
+use wire::query::{GetOwnAccount, ListNodes};
+use wire::record::NodeRecord;
 
 use super::DraftBuilder;
 use super::build::PlainOptions;
@@ -14,8 +18,9 @@ use crate::local::{TO_WRITE, absolute_pattern, is_stdin, refuse_url};
 use crate::mode::{Caller, Submission};
 use crate::surroundings::{Here, Inputs, Surroundings};
 use crate::table::LocalRows;
-use crate::tree::ResultDirectories;
+use crate::tree::{CacheFile, ResultDirectories};
 use crate::url::check_destination;
+use crate::workspace::index::IndexAhead;
 use crate::workspace::sharing::Sharing;
 use crate::workspace::software::active_environments;
 use crate::workspace::{UserRules, computer_id};
@@ -116,8 +121,13 @@ impl DraftBuilder<'_> {
             Submission::Explicit => !request.input.is_empty() || !rows.file_columns.is_empty(),
             Submission::Wish => true,
         };
+        let mut surroundings = Surroundings::default();
         if needs_sharing && self.sharing.is_none() {
-            self.sharing = Some(Sharing::detect(self.connection)?);
+            // The producer of a standard input may still be writing files of the project.
+            if submission == Submission::Wish && !request.no_input && request.stdin.is_none() {
+                surroundings.index = IndexAhead::start(here.project_dir());
+            }
+            self.sharing = Some(first_contact(self.connection)?);
         }
 
         if self.caller == Caller::Live && request.is_paid() {
@@ -125,7 +135,6 @@ impl DraftBuilder<'_> {
             self.notes.warn(note);
         }
 
-        let mut surroundings = Surroundings::default();
         if self.caller.is_attended() && request.is_cached() && !here.is_in_repository() {
             surroundings.earlier_projects = self.connection.earlier_projects(request)?;
         }
@@ -171,6 +180,38 @@ impl DraftBuilder<'_> {
         }
         Ok(cache)
     }
+}
+
+/// Asks for everything that a submission needs to know about the cluster, in one round trip. Meanwhile
+/// it connects to the storage node of the last submission.
+fn first_contact(connection: &mut Connection) -> Result<Sharing, Failure> {
+    let file = CacheFile::new("storage", &connection.cluster().certificate.public.0);
+    let last = file
+        .read()
+        .and_then(|bytes| NodeRecord::from_record(&bytes).ok());
+    if let Some(node) = &last {
+        // The error is reported if the node is used.
+        let _ = connection.connect_storage(node);
+    }
+
+    connection.send_ahead(ListNodes::default());
+    connection.send_ahead(GetOwnAccount);
+    let sharing = Sharing::detect(connection)?;
+
+    let is_known = |node: &NodeRecord| {
+        last.as_ref().is_some_and(|last| {
+            (last.node, &last.endpoint, &last.bulk_endpoint)
+                == (node.node, &node.endpoint, &node.bulk_endpoint)
+        })
+    };
+    if let Some(node) = connection
+        .first_storage_node()
+        .ok()
+        .filter(|node| !is_known(node))
+    {
+        file.write(node.to_record());
+    }
+    Ok(sharing)
 }
 
 /// Makes the value of `--cwd`, `--stdout` or `--stderr` absolute.

@@ -7,22 +7,15 @@ use client::escape::quoted;
 use client::quantity::size_text;
 use client::report::Failure;
 use client::request::Text;
-use client::{InputSource, JobRequest, Staged, json, stage_reader};
+use client::{InputSource, Staged, stage_reader};
 use wire::ErrorCode;
-use wire::job::{InputRole, LayerKind, Project};
+use wire::job::Project;
 
-use super::DraftBuilder;
+use super::trees::Staging;
+use super::{DraftBuilder, PreparedJobs};
 use crate::local::{is_stdin, source};
 use crate::mode::has_project_dir;
-use crate::select::{SelectedTree, Selection};
-use crate::tree::{HashIndex, LocalTree, put_trees};
-
-/// A tree or a layer whose files have been hashed.
-pub(super) struct ReadTree {
-    pub tree: LocalTree,
-    /// The tree's name in the upload summary, or `None` if the tree contains only file names.
-    title: Option<String>,
-}
+use crate::select::{ObservedJob, Selection};
 
 /// Adds a hint on how to use an image from a registry, if `--image` names a missing file that may
 /// be such an image.
@@ -45,9 +38,10 @@ impl DraftBuilder<'_> {
     /// Hashes the trees of a selection, which it takes. Returns their values of `input`.
     pub(super) fn stage_trees(
         &mut self,
-        request: &JobRequest,
+        job: ObservedJob<'_>,
         selection: &mut Selection,
     ) -> Result<Vec<Text>, Failure> {
+        let request = job.request;
         let trees = std::mem::take(&mut selection.trees);
         let has_own = request.places.is_some() && selection.project != Project::default();
         if has_own || has_project_dir(request) && trees.iter().any(|tree| tree.path.is_empty()) {
@@ -57,26 +51,22 @@ impl DraftBuilder<'_> {
         }
 
         let mut inputs = Vec::new();
-        for SelectedTree {
-            path,
-            root,
-            set,
-            title,
-        } in trees
-        {
-            let tree = LocalTree::reuse_or_read(
-                &root,
-                path.as_bytes(),
-                set,
-                &mut HashIndex::of_sent(&root),
-            )?;
-            let title = title.unwrap_or_else(|| "the inputs".into());
-            let title = (path != InputRole::Layer(LayerKind::Listing).path()).then_some(title);
+        let early = selection
+            .record
+            .iter()
+            .flat_map(|record| &record.early_environments);
+        for selected in trees {
+            // A submission that is repeated must get the same trees, whatever was stored in between.
+            let may_vary = self.may_vary && request.idempotency_key.is_none();
+            let is_early = early.clone().any(|root| root.as_path() == selected.root);
+            let staging = Staging {
+                computer: job.surroundings.computer,
+                allows_edits: may_vary,
+                allows_listing: may_vary && is_early && selected.environment.is_some(),
+            };
 
-            let staged = tree.staged();
-            inputs.push(self.input(staged, path));
-            if self.trees.iter().all(|read| read.tree.staged() != staged) {
-                self.trees.push(ReadTree { tree, title });
+            for (staged, path) in self.prepared.trees.add(selected, staging)? {
+                inputs.push(self.input(staged, path));
             }
         }
         Ok(inputs)
@@ -137,9 +127,9 @@ impl DraftBuilder<'_> {
     }
 
     /// Uploads the files that are not stored yet.
-    pub(super) fn upload(&mut self) -> Result<(), Failure> {
+    pub(super) fn upload(&mut self, is_optimistic: bool) -> Result<(), Failure> {
         let notes = self.notes;
-        if !self.files.is_empty() || !self.trees.is_empty() || self.stdin.is_some() {
+        if !self.files.is_empty() || !self.prepared.trees.is_empty() || self.stdin.is_some() {
             // The masters check this too, but only after the upload.
             if let Some(warning) = self.connection.check_fit(&self.prepared.graph.jobs)? {
                 notes.warn(&format!("warning: {warning}"));
@@ -161,7 +151,13 @@ impl DraftBuilder<'_> {
             notes.status(&format!("uploaded {} ({size})", path.display()));
         }
 
-        self.upload_trees()?;
+        let is_optimistic = is_optimistic && self.connection.has_all_storage();
+        let PreparedJobs { trees, graph, .. } = &mut self.prepared;
+        trees.is_local = self
+            .sharing
+            .as_ref()
+            .is_some_and(|sharing| sharing.is_only_this_computer);
+        trees.upload(self.connection, notes, &mut graph.jobs, is_optimistic)?;
         for (content, staged) in std::mem::take(&mut self.tables)
             .into_iter()
             .chain(self.stdin.take())
@@ -173,30 +169,6 @@ impl DraftBuilder<'_> {
         self.connection.on_progress = None;
         for line in &self.prepared.notes {
             notes.note(line);
-        }
-        Ok(())
-    }
-
-    fn upload_trees(&mut self) -> Result<(), Failure> {
-        let mut trees: Vec<_> = self.trees.iter_mut().map(|read| &mut read.tree).collect();
-        let planned: Vec<Staged> = trees.iter().map(|tree| tree.staged()).collect();
-        self.connection.on_progress = self.notes.transfer_progress(self.connection.clock());
-        let are_new = put_trees(self.connection, &mut trees)?;
-
-        let mut sent = Vec::new();
-        for ((ReadTree { tree, title }, planned), is_new) in
-            self.trees.iter().zip(planned).zip(are_new)
-        {
-            for draft in &mut self.prepared.graph.jobs {
-                draft.replace_input(planned.file, tree.staged());
-            }
-            if let Some(title) = title.as_ref().filter(|_| is_new) {
-                sent.push(format!("{title} ({})", json::tree_text(tree.tree())));
-            }
-        }
-
-        if !sent.is_empty() {
-            self.notes.status(&format!("uploaded {}", sent.join(", ")));
         }
         Ok(())
     }

@@ -166,9 +166,10 @@ impl Snapshot {
     }
 
     /// True for a file of which chunks have seen only the attributes.
-    fn is_unread(&self, found: &Found) -> bool {
+    fn is_unread(&self, path: &Path, found: &Found) -> bool {
         matches!(found, Found::Node(node) if self.workspace.content(node) == NodeContent::Pending)
             && !self.is_partial
+            && self.workspace.ranges_of(path).is_empty()
     }
 
     fn was_requested(&self, node: &WorkspaceNode) -> bool {
@@ -186,7 +187,7 @@ impl Walk<'_> {
         let is_own = here.is_in_project(path);
         let old = entry_of(&self.snapshot.workspace, before);
         let is_irrelevant = match old {
-            Entry::Leaf(_) => !is_own && !self.was_received(before, now),
+            Entry::Leaf(_) => !is_own && !self.was_received(path, before, now),
             Entry::Directory => false,
             Entry::Absent => !is_own && !counts_new && !self.snapshot.is_partial,
             Entry::Unknown => !self.snapshot.is_partial || *before == Found::Hidden,
@@ -207,7 +208,7 @@ impl Walk<'_> {
         }
         let version = match (old, new) {
             (Entry::Leaf(old), Entry::Leaf(new))
-                if is_same(path, &old, &new, self.snapshot.is_unread(before)) =>
+                if is_same(path, &old, &new, self.snapshot.is_unread(path, before)) =>
             {
                 return;
             }
@@ -294,13 +295,14 @@ impl Walk<'_> {
 
     /// True for a symlink, and for a file that a job has received. If a layer has been deleted, that
     /// may be any file that the new job stores.
-    fn was_received(&self, before: &Found, now: &Found) -> bool {
+    fn was_received(&self, path: &Path, before: &Found, now: &Found) -> bool {
         let is_stored = |workspace: &Workspace, found: &Found| {
             matches!(found, Found::Node(node)
                 if workspace.entry(node.first).kind() == EntryKind::Symlink
                     || matches!(workspace.content(node), NodeContent::Known(_) | NodeContent::Changed))
         };
         is_stored(&self.snapshot.workspace, before)
+            || !self.snapshot.workspace.ranges_of(path).is_empty()
             || self.snapshot.is_partial && is_stored(self.present.workspace, now)
     }
 

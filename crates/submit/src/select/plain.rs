@@ -64,6 +64,7 @@ pub(super) fn select(files: &JobFiles<'_>) -> Result<Selection, Failure> {
             root: here.path.clone(),
             set,
             title: None,
+            environment: None,
         });
     }
 

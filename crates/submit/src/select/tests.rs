@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 use wire::EntryKind;
 use wire::path::as_path;
 
+use client::report::Notes;
+
 use super::*;
 use crate::local;
 use crate::mode::Caller::{Attended, Detached};
@@ -121,7 +123,7 @@ impl Computer {
             surroundings: &self.surroundings,
             mode: &Mode::choose(&request, caller, submission, &self.surroundings)?,
         };
-        select(job, &Nobody)
+        select(job)
     }
 
     /// The files whose content is stored: those of layers relative to the home, and the others by

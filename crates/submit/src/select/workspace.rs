@@ -9,11 +9,12 @@ mod wanted;
 use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::thread;
 
 use client::JobRequest;
 use client::report::Failure;
 use client::request::Text;
-use content::Stamp;
+
 use job::{TMP_DIRECTORIES, can_be_covered, is_in_tmp};
 use wire::job::{InputRole, LayerKind, MountKind};
 use wire::path::{RelativePath, UserPath};
@@ -44,6 +45,7 @@ struct WorkspaceSelector<'a> {
     request: &'a JobRequest,
     mode: &'a Mode,
     wanted: &'a WantedPaths,
+    grants: &'a Grants,
     scan: Scan<'a>,
     kinds: PathKinds,
     /// The real path of the project, or else of the current directory.
@@ -66,7 +68,6 @@ pub(super) fn select(files: &JobFiles<'_>) -> Result<Option<Selection>, Failure>
 
 /// Like `select`. See `Grants::has_zg_ignore`.
 fn select_with(files: &JobFiles<'_>, has_zg_ignore: bool) -> Result<Option<Selection>, Failure> {
-    let listed_at = node::Clock::new().wall();
     let ObservedJob {
         request,
         surroundings,
@@ -75,6 +76,14 @@ fn select_with(files: &JobFiles<'_>, has_zg_ignore: bool) -> Result<Option<Selec
     } = files.job;
     let directory = &files.here.path;
     let project_dir = files.here.project_dir();
+    let project = files
+        .here
+        .project
+        .clone()
+        .filter(|_| files.here.is_in_repository());
+    let git_commit =
+        project.and_then(|top| thread::Builder::new().spawn(move || git::head(&top)).ok());
+
     let wanted = WantedPaths::find(files);
 
     let words = request.command.iter().chain(&request.shell);
@@ -90,13 +99,16 @@ fn select_with(files: &JobFiles<'_>, has_zg_ignore: bool) -> Result<Option<Selec
     };
     let policy = UploadPolicy::new(&surroundings.rules, &grants);
 
+    let index = surroundings.index.take(project_dir);
+    let listed_at = index.begun_at;
     let mut selector = WorkspaceSelector {
         files,
+        grants: &grants,
         here: files.here,
         request,
         mode,
         wanted: &wanted,
-        scan: Scan::new(&policy)?,
+        scan: Scan::with_index(&policy, index)?,
         kinds,
         project_dir,
         layers: Vec::new(),
@@ -133,10 +145,14 @@ fn select_with(files: &JobFiles<'_>, has_zg_ignore: bool) -> Result<Option<Selec
         return select_with(files, true);
     }
 
+    selector.scan.index.save();
+
     let record = WorkspaceRecord {
-        grants,
+        grants: grants.clone(),
         roots: served,
         hints: hints_name,
+        starts_early: mode.starts_early,
+        early_environments: selector.early_environments(),
     };
     let in_place = Vec::from_iter(selector.kinds.tops(PathKind::InPlace).map(Path::to_owned));
     let origin = WorkspaceOrigin {
@@ -144,7 +160,7 @@ fn select_with(files: &JobFiles<'_>, has_zg_ignore: bool) -> Result<Option<Selec
         name: node::directory::host_name(),
         grants: record.hash(),
         listed_at,
-        git_commit: files.here.project.as_deref().and_then(git::head),
+        git_commit: git_commit.and_then(|thread| thread.join().ok()?),
         file_systems: surroundings.sharing.evidence_for(&in_place),
     };
     selector.selection.record = Some(record);
@@ -251,14 +267,44 @@ impl WorkspaceSelector<'_> {
     }
 
     fn is_git_index_stale(&self) -> bool {
-        let Some(index_time) = self.here.project.as_deref().and_then(git::index_time) else {
+        let Some(index) = self.here.project.as_deref().and_then(git::index_stamp) else {
             return false;
         };
         self.scan.ids().map(|id| &self.scan[id]).any(|entry| {
-            git::hides_change(&Stamp::of(&entry.metadata), index_time)
+            git::hides_change(&entry.metadata.stamp, index.modified)
                 && !entry.metadata.is_dir()
-                && self.scan.policy.tracked().contains(&entry.path)
+                && self.scan.policy.tracked.contains(&entry.path)
         })
+    }
+
+    /// The environments that may be submitted as listings. An input is always stored first.
+    fn early_environments(&self) -> Vec<Text> {
+        if !self.mode.starts_early {
+            return Vec::new();
+        }
+
+        let inputs = self
+            .files
+            .job
+            .inputs
+            .local
+            .iter()
+            .map(|input| &input.path)
+            .chain(&self.files.chunks.sources);
+
+        let inputs = Vec::from_iter(inputs.flat_map(|path| path.canonicalize()));
+
+        let is_input = |root: &Path| {
+            inputs
+                .iter()
+                .any(|path| path.starts_with(root) || root.starts_with(path))
+        };
+        let layers = self
+            .layers
+            .iter()
+            .filter(|layer| layer.environment.is_some());
+        let early = layers.filter(|layer| !is_input(&layer.root));
+        early.map(|layer| Text::from(&layer.root)).collect()
     }
 
     /// The real path of the home directory, if it is in the workspace.
@@ -273,6 +319,7 @@ impl WorkspaceSelector<'_> {
             root: root.to_owned(),
             set: FileSet::layer(),
             title,
+            environment: None,
         });
         self.layers.len() - 1
     }
@@ -479,6 +526,7 @@ impl WorkspaceSelector<'_> {
             root: self.project_dir.to_owned(),
             set,
             title: None,
+            environment: None,
         });
 
         self.add_layer(LayerKind::Listing, self.project_dir, None);

@@ -5,21 +5,21 @@
 //! written by an earlier `zg job get`.
 
 use std::collections::HashMap;
-use std::fs::{self, DirBuilder, Metadata};
-use std::io::{self, Write};
+use std::fs::{self, Metadata};
+use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::sync::OnceLock;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
-use content::hash_bytes;
+use content::{Stamp, hash_bytes};
 use wire::Hash;
+
+use super::cache::CacheFile;
 
 /// Maximum number of unused entries that an index keeps.
 const UNUSED_MAX: usize = 100_000;
-/// An index that has not changed for this long is deleted.
-const AGE_MAX: Duration = Duration::from_secs(90 * 86_400);
 const ENTRY_SIZE: usize = size_of::<FileStamp>() + size_of::<Hash>();
 
 /// Identifies a version of a local file by its device, inode, size and times, as git's index does.
@@ -28,14 +28,18 @@ pub(crate) struct FileStamp(pub(crate) [u8; 16]);
 
 impl FileStamp {
     pub(crate) fn of_file(file: &Metadata) -> Self {
+        Self::of(&Stamp::of(file))
+    }
+
+    pub(crate) fn of(stamp: &Stamp) -> Self {
         let numbers = [
-            file.dev(),
-            file.ino(),
-            file.len(),
-            file.mtime() as u64,
-            file.mtime_nsec() as u64,
-            file.ctime() as u64,
-            file.ctime_nsec() as u64,
+            stamp.device,
+            stamp.inode,
+            stamp.length,
+            stamp.modified.s as u64,
+            stamp.modified.ns.into(),
+            stamp.changed.s as u64,
+            stamp.changed.ns.into(),
         ];
         Self::of_bytes(numbers.map(u64::to_le_bytes).as_flattened())
     }
@@ -69,7 +73,7 @@ impl FileStamp {
 /// One index. The `Default` index is never saved.
 #[derive(Debug, Default)]
 pub struct HashIndex {
-    file: Option<PathBuf>,
+    file: CacheFile,
     /// The entries of the file, which is read on first use.
     saved: OnceLock<HashMap<FileStamp, Hash>>,
     used: HashMap<FileStamp, Hash>,
@@ -103,14 +107,10 @@ impl HashIndex {
     }
 
     fn open(subject: &str, directory: &Path) -> Self {
-        let name = format!(
-            "{subject}-{}",
-            wire::hex(&FileStamp::of_bytes(directory.as_os_str().as_bytes()).0)
-        );
-        Self::at(cache_directory().map(|cache| cache.join(name)))
+        Self::at(CacheFile::new(subject, directory.as_os_str().as_bytes()))
     }
 
-    pub(crate) fn at(file: Option<PathBuf>) -> Self {
+    pub(crate) fn at(file: CacheFile) -> Self {
         Self {
             file,
             ..Self::default()
@@ -118,9 +118,7 @@ impl HashIndex {
     }
 
     pub(crate) fn peek(&self, stamp: FileStamp) -> Option<Hash> {
-        let saved = self
-            .saved
-            .get_or_init(|| self.file.as_deref().map(read).unwrap_or_default());
+        let saved = self.saved.get_or_init(|| read(&self.file));
         self.used.get(&stamp).or_else(|| saved.get(&stamp)).copied()
     }
 
@@ -136,22 +134,18 @@ impl HashIndex {
         self.used.insert(stamp, hash);
     }
 
-    pub(crate) fn file(&self) -> Option<&Path> {
-        self.file.as_deref()
+    pub(crate) fn file(&self) -> &CacheFile {
+        &self.file
     }
 
     /// Writes the index if it has changed. Errors are ignored, because they only make later
     /// commands slower.
     pub fn save(&mut self) {
-        let Some(file) = self
-            .file
-            .as_ref()
-            .filter(|_| std::mem::take(&mut self.has_changed))
-        else {
+        if self.file.0.is_none() || !std::mem::take(&mut self.has_changed) {
             return;
-        };
+        }
         // Another process may have added entries meanwhile.
-        let others = read(file)
+        let others = read(&self.file)
             .into_iter()
             .filter(|(stamp, _)| !self.used.contains_key(stamp))
             .take(UNUSED_MAX);
@@ -160,8 +154,7 @@ impl HashIndex {
             bytes.extend(stamp.0);
             bytes.extend(hash.0);
         }
-        bytes.extend(hash_bytes(&bytes).0);
-        let _ = replace_cached(file, &bytes);
+        self.file.write(bytes);
     }
 }
 
@@ -205,61 +198,11 @@ impl ResultDirectories {
 }
 
 /// Reads the entries of an index file. A damaged file is treated as empty.
-fn read(file: &Path) -> HashMap<FileStamp, Hash> {
-    let bytes = fs::read(file).unwrap_or_default();
-    let entries = bytes
-        .split_last_chunk()
-        .filter(|(entries, sum)| hash_bytes(entries).0 == **sum);
+fn read(file: &CacheFile) -> HashMap<FileStamp, Hash> {
+    let entries = file.read().unwrap_or_default();
     let entry = |bytes: &[u8; ENTRY_SIZE]| {
         Some((FileStamp(*bytes.first_chunk()?), Hash(*bytes.last_chunk()?)))
     };
-    let (entries, _) = entries.unwrap_or((&[], &[0; 32]));
+
     entries.as_chunks().0.iter().filter_map(entry).collect()
-}
-
-/// Writes a file in the `cache_directory`, and deletes the files there that are too old.
-pub(crate) fn replace_cached(file: &Path, bytes: &[u8]) -> io::Result<()> {
-    let directory = file.parent().expect("it is in the cache directory");
-    let mut new = tempfile::NamedTempFile::new_in(directory)?;
-    new.write_all(bytes)?;
-    let now = new.persist(file)?.metadata()?.modified()?;
-
-    // Another `zg` process may rename or delete any of the files in the meantime.
-    for other in fs::read_dir(directory)?.flatten() {
-        let modified = other.metadata().and_then(|it| it.modified());
-        if modified.is_ok_and(|modified| modified + AGE_MAX < now) {
-            let _ = fs::remove_file(other.path());
-        }
-    }
-    Ok(())
-}
-
-/// The directory of the indexes, which only this user can write. For a user without a home
-/// directory, it is in `/tmp`.
-pub(crate) fn cache_directory() -> Option<PathBuf> {
-    let variable = |name| {
-        std::env::var_os(name)
-            .map(PathBuf::from)
-            .filter(|path| path.is_absolute())
-    };
-    let of_home = || {
-        variable("HOME")
-            .filter(|home| home.is_dir())
-            .map(|home| home.join(".cache"))
-    };
-    let own = variable("XDG_CACHE_HOME")
-        .or_else(of_home)
-        .map(|cache| cache.join("ziggurat/index"));
-    let user = rustix::process::getuid().as_raw();
-    let is_usable = |directory: &PathBuf| {
-        let found = DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(directory)
-            .and(directory.symlink_metadata());
-        found.is_ok_and(|found| found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0)
-    };
-    own.into_iter()
-        .chain([format!("/tmp/ziggurat-index-{user}").into()])
-        .find(is_usable)
 }

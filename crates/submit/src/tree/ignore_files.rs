@@ -1,31 +1,66 @@
 //! The patterns of files in the format of `.gitignore`.
 
 use std::fmt::Display;
+use std::fs;
+use std::hash::{Hash, Hasher};
 use std::io::ErrorKind::{InvalidFilename, NotADirectory, NotFound, PermissionDenied};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use client::ClientError;
+use content::hash_bytes;
 use ignore::gitignore::{Gitignore, GitignoreBuilder, gitconfig_excludes_path};
 
-const GIT_IGNORE: &str = ".gitignore";
+pub const GIT_IGNORE: &str = ".gitignore";
 pub const ZG_IGNORE: &str = ".zgignore";
 
 /// The patterns that apply in a directory, from lowest to highest precedence.
-#[derive(Clone, Debug, Default)]
-pub struct IgnoreFiles(Vec<Arc<Gitignore>>);
+#[derive(Clone, Debug, Default, Hash)]
+pub struct IgnoreFiles(Vec<Arc<Patterns>>);
+
+#[derive(Debug)]
+struct Patterns {
+    compiled: Gitignore,
+    /// The hash of their directory and their text.
+    source: wire::Hash,
+}
+
+impl Patterns {
+    fn new(compiled: Gitignore, text: &str) -> Arc<Self> {
+        let directory = compiled.path().as_os_str().as_encoded_bytes();
+        let source = hash_bytes(&[directory, text.as_bytes()].join(&0));
+        Arc::new(Self { compiled, source })
+    }
+
+    /// Reads those of the files that exist. Like git, this skips what it cannot use.
+    fn of_git(directory: &Path, files: impl Iterator<Item = PathBuf>) -> Arc<Self> {
+        let texts = Vec::from_iter(files.filter(|file| file.is_file()).flat_map(fs::read));
+        let text = String::from_utf8_lossy(&texts.join(&b'\n')).into_owned();
+
+        let mut patterns = GitignoreBuilder::new(directory);
+        for line in text.lines() {
+            let _ = patterns.add_line(None, line.trim_start_matches('\u{feff}'));
+        }
+        Self::new(
+            patterns.build().unwrap_or_else(|_| Gitignore::empty()),
+            &text,
+        )
+    }
+}
+
+impl Hash for Patterns {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.source.0.hash(state);
+    }
+}
 
 impl IgnoreFiles {
     /// The patterns that git applies to a whole repository, in addition to the patterns in its
     /// `.gitignore`.
     pub fn of_repository(top: &Path) -> Self {
-        let mut patterns = GitignoreBuilder::new(top);
         let own = top.join(".git/info/exclude");
-        for file in gitconfig_excludes_path().into_iter().chain([own]) {
-            // Both files are optional.
-            let _ = patterns.add(file);
-        }
-        Self(patterns.build().into_iter().map(Arc::new).collect())
+        let files = gitconfig_excludes_path().into_iter().chain([own]);
+        Self(vec![Patterns::of_git(top, files)])
     }
 
     pub(super) fn of_patterns(top: &Path, lines: &[String]) -> Result<Self, ClientError> {
@@ -39,16 +74,15 @@ impl IgnoreFiles {
                 .map_err(|error| failed(line, error))?;
         }
         let patterns = patterns.build().map_err(|error| failed("", error))?;
-        Ok(Self(vec![Arc::new(patterns)]))
+        Ok(Self(vec![Patterns::new(patterns, &lines.join("\n"))]))
     }
 
-    /// Returns these patterns plus those of a directory's `.gitignore`. Like git, this skips what
-    /// it cannot read.
+    /// Returns these patterns plus those of a directory's `.gitignore`.
     pub fn with_git_ignore(&self, directory: &Path) -> Self {
         let mut all = self.clone();
         let file = directory.join(GIT_IGNORE);
         if file.is_file() {
-            all.0.push(Arc::new(Gitignore::new(file).0));
+            all.0.push(Patterns::of_git(directory, [file].into_iter()));
         }
         all
     }
@@ -74,8 +108,8 @@ impl IgnoreFiles {
             check_pattern(line, directory).map_err(|why| in_line(&why))?;
             patterns.add_line(None, line).map_err(|why| in_line(&why))?;
         }
-        all.0
-            .push(Arc::new(patterns.build().map_err(|why| failed(&why))?));
+        let patterns = patterns.build().map_err(|why| failed(&why))?;
+        all.0.push(Patterns::new(patterns, &text));
         Ok(all)
     }
 
@@ -87,7 +121,11 @@ impl IgnoreFiles {
     /// Returns whether the last matching pattern excludes the path, or `None` if no pattern
     /// matches.
     pub fn decide(&self, path: &Path, is_directory: bool) -> Option<bool> {
-        let mut found = self.0.iter().rev().map(|it| it.matched(path, is_directory));
+        let mut found = self
+            .0
+            .iter()
+            .rev()
+            .map(|it| it.compiled.matched(path, is_directory));
         found.find(|it| !it.is_none()).map(|it| it.is_ignore())
     }
 }

@@ -4,18 +4,22 @@
 //! A layer guarantees that each file has the size and modification time of its entry. A file that
 //! changes while it is read is therefore copied, and the layer describes the copy.
 
+use std::collections::HashMap;
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
+use std::ops::Range;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
+use std::sync::Arc;
 
-use content::Stamp;
 use content::tree::EntryState;
+use content::{Stamp, ranges};
 use rustix::fs::{Access, Mode, OFlags, access};
 use tempfile::NamedTempFile;
-use wire::EntryTime;
+use wire::WallTime;
+use wire::workspace::FileRequest;
 
-use super::hash_index::FileStamp;
+use super::status::{FileStatus, changed_at};
 use super::walk::{FileSet, SetDirectory, SetEntry, SetFile};
 
 impl FileSet {
@@ -34,7 +38,7 @@ impl FileSet {
 
     /// Adds a local entry at its own real path. `metadata` describes the entry itself, not the
     /// target of a symlink.
-    pub fn put(&mut self, path: &Path, metadata: &Metadata, state: EntryState) {
+    pub fn put(&mut self, path: &Path, metadata: FileStatus, state: EntryState) {
         if state == EntryState::Hidden {
             return self.put_unknown(path, false, state);
         }
@@ -49,15 +53,102 @@ impl FileSet {
             };
             directory.mode = usable_mode(path, directory.mode, 0o555);
         } else if !metadata.is_symlink() {
-            let mut file = SetFile::of(path, metadata);
-            file.mode = usable_mode(path, file.mode, 0o444);
-            file.state = state;
-            self.insert(path, SetEntry::File(file));
+            self.insert(
+                path,
+                SetEntry::File(SetFile::in_layer(path, metadata, state)),
+            );
         } else if let Ok(target) = path.read_link() {
             let target = target.into_os_string().into_vec();
-            let modified = Stamp::of(metadata).modified;
+            let modified = metadata.stamp.modified;
             self.insert(path, SetEntry::Symlink { target, modified });
         }
+    }
+
+    /// Like `put`, for regular files of one directory that are not hidden. Each comes with its name.
+    pub(crate) fn put_files<'a>(
+        &mut self,
+        directory: &Path,
+        files: impl Iterator<Item = (&'a [u8], &'a Path, FileStatus, EntryState)>,
+    ) {
+        let children = &mut self.pass(directory).children;
+        for (name, path, status, state) in files {
+            let file = SetFile::in_layer(path, status, state);
+            children.insert(name.to_vec(), SetEntry::File(file));
+        }
+    }
+
+    /// Adds these bytes of the file at a real path, as `content::ranges` describes.
+    pub(crate) fn put_range(&mut self, path: &Path, status: FileStatus, bytes: Range<u64>) {
+        let range = SetFile {
+            offset: Some(bytes.start),
+            length: bytes.end - bytes.start,
+            ..SetFile::of(path, status)
+        };
+
+        let place = ranges::directory_of(path).join(bytes.start.to_string());
+        self.insert(&place, SetEntry::File(range));
+        self.pass(Path::new(ranges::DIRECTORY)).state = EntryState::Hidden;
+    }
+
+    /// Only lists the stored files, apart from the files and ranges that `kept` names.
+    pub(crate) fn keep_only(&mut self, kept: &[FileRequest<'_>]) {
+        let mut requests: HashMap<&Path, Vec<FileRequest<'_>>> = HashMap::new();
+        for request in kept {
+            requests.entry(request.path()).or_default().push(*request);
+        }
+
+        let mut ranges = Vec::new();
+        self.root.for_each_stored(&mut |file| {
+            let requests = requests.get(&*file.path).map_or(&[][..], Vec::as_slice);
+            // The copy of git's settings has no credentials, unlike the file.
+            if file.copy.is_some() || requests.contains(&FileRequest::Content(&file.path)) {
+                return;
+            }
+
+            file.state = EntryState::Pending;
+            for request in requests {
+                if let FileRequest::Range {
+                    path,
+                    offset,
+                    length,
+                } = *request
+                    && offset < file.length
+                {
+                    let status = FileStatus {
+                        stamp: file.stamp,
+                        mode: file.mode,
+                    };
+                    ranges.push((
+                        path,
+                        status,
+                        offset..file.length.min(offset + u64::from(length)),
+                    ));
+                }
+            }
+        });
+
+        for (path, status, bytes) in ranges {
+            self.put_range(path, status, bytes);
+        }
+    }
+
+    /// Adds the entries that a later scan has found in the listed directories of this layer.
+    pub(crate) fn add_new(&mut self, later: Self) {
+        self.root.add_new(later.root);
+    }
+
+    /// The total length of the stored files, in bytes.
+    pub(crate) fn stored_length(&self) -> u64 {
+        let lengths = self
+            .root
+            .files()
+            .filter(|file| file.state == EntryState::Present);
+        lengths.map(|file| file.length).sum()
+    }
+
+    /// True if one of the files has changed after this time.
+    pub(crate) fn has_changes_after(&self, time: WallTime) -> bool {
+        self.root.has_changes_after(time)
     }
 
     /// Adds an entry that has only a name and a state.
@@ -67,15 +158,13 @@ impl FileSet {
             return;
         }
 
-        let file = SetFile {
-            path: path.to_owned(),
-            length: 0,
-            modified: EntryTime::default(),
+        let status = FileStatus {
+            stamp: Stamp::default(),
             mode: 0,
-            stamp: FileStamp::of_bytes(b""),
-            changed: EntryTime::default(),
+        };
+        let file = SetFile {
             state,
-            copy: None,
+            ..SetFile::of(path, status)
         };
         self.insert(path, SetEntry::File(file));
     }
@@ -86,8 +175,6 @@ impl FileSet {
         let name = path.file_name().unwrap_or_default().as_bytes();
         if let Some(SetEntry::File(file)) = directory.children.get_mut(name) {
             file.copy_from(bytes)?;
-            // The stamp of the copy would differ each time, so the layer could never be reused.
-            file.stamp = FileStamp::of_bytes(&[b"replaced", bytes].concat());
         }
         Ok(())
     }
@@ -124,8 +211,8 @@ impl FileSet {
         let mut has_changed = false;
         self.root.for_each_stored(&mut |file| {
             let is_same = file.copy.is_some()
-                || open(&file.path).is_ok_and(|(_, now)| FileStamp::of_file(&now) == file.stamp);
-            if !is_same && file.copy_again().is_err() {
+                || open(&file.path).is_ok_and(|(_, now)| Stamp::of(&now) == file.stamp);
+            if !is_same && (file.offset.is_some() || file.copy_again().is_err()) {
                 file.state = EntryState::Changed;
             }
             has_changed |= !is_same;
@@ -135,6 +222,46 @@ impl FileSet {
 }
 
 impl SetDirectory {
+    /// All files below this directory.
+    pub(super) fn files(&self) -> Box<dyn Iterator<Item = &SetFile> + '_> {
+        Box::new(self.children.values().flat_map(|entry| match entry {
+            SetEntry::Directory(inner) => inner.files(),
+            SetEntry::File(file) => Box::new(std::iter::once(file)),
+            SetEntry::Symlink { .. } => Box::new(std::iter::empty()),
+        }))
+    }
+
+    fn has_changes_after(&self, time: WallTime) -> bool {
+        let is_later = |changed| {
+            changed_at(&Stamp {
+                changed,
+                ..Stamp::default()
+            }) > time
+        };
+        is_later(self.changed)
+            || self.children.values().any(|entry| match entry {
+                SetEntry::Directory(inner) => inner.has_changes_after(time),
+                SetEntry::File(file) => is_later(file.stamp.changed),
+                SetEntry::Symlink { .. } => false,
+            })
+    }
+
+    fn add_new(&mut self, later: Self) {
+        let is_listed = (self.state, later.state) == (EntryState::Present, EntryState::Present);
+        if is_listed {
+            self.modified = later.modified;
+            self.changed = later.changed;
+        }
+
+        for (name, entry) in later.children {
+            match (self.children.get_mut(&name), entry) {
+                (Some(SetEntry::Directory(own)), SetEntry::Directory(later)) => own.add_new(later),
+                (None, entry) if is_listed => drop(self.children.insert(name, entry)),
+                _ => {}
+            }
+        }
+    }
+
     fn for_each_file(&mut self, visit: &mut dyn FnMut(&mut SetFile)) {
         for entry in self.children.values_mut() {
             match entry {
@@ -155,6 +282,14 @@ impl SetDirectory {
 }
 
 impl SetFile {
+    fn in_layer(path: &Path, status: FileStatus, state: EntryState) -> Self {
+        Self {
+            mode: usable_mode(path, status.mode, 0o444),
+            state,
+            ..Self::of(path, status)
+        }
+    }
+
     fn copy_again(&mut self) -> io::Result<()> {
         let (file, before) = open(&self.path)?;
         self.copy_from((&file).take(before.len()))?;
@@ -168,9 +303,9 @@ impl SetFile {
     fn copy_from(&mut self, mut content: impl Read) -> io::Result<()> {
         let mut copy = NamedTempFile::new()?;
         self.length = io::copy(&mut content, &mut copy)?;
-        self.stamp = FileStamp::of_file(&copy.as_file().metadata()?);
+
         self.path = copy.path().to_owned();
-        self.copy = Some(copy.into_temp_path());
+        self.copy = Some(Arc::new(copy.into_temp_path()));
         Ok(())
     }
 }

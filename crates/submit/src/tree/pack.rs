@@ -10,14 +10,15 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom};
 
 use client::{ClientError, put_failed};
 use content::tree::{EntryState, PACK_SIZE_MAX, PACKED_SIZE_MAX, Tree, TreeWriter};
-use content::{Hasher, Source, SourcePart, hash_bytes};
-use wire::{EntryTime, Hash, WallTime};
+use content::{Hasher, Source, SourcePart, Stamp, hash_bytes};
+use wire::{Hash, WallTime};
 
 use super::hash_index::{FileStamp, HashIndex};
+use super::status::is_settled;
 use super::walk::{FileSet, SetDirectory, SetEntry, SetFile};
 
 /// Average size of a pack, in bytes.
@@ -26,11 +27,6 @@ const PACK_SIZE: u64 = 1 << 20;
 /// bytes. Each pack costs a record on the masters and a request of each worker.
 const EDITED_PACKS: u64 = 64;
 const EDITED_PACK_SIZE_MIN: u64 = 16 << 10;
-/// A file that changed this recently may change again without getting a new timestamp, so its hash
-/// is not cached. In microseconds: the first value is for file systems with sub-second timestamps,
-/// and the second for all others.
-const RECENT_US: [u64; 2] = [20_000, 2_000_000];
-
 /// The hash of a file, the index of the stored file that contains it, and its offset there.
 type FileContent = (Hash, Option<(u32, u64)>);
 
@@ -136,13 +132,22 @@ impl<'a> Contents<'a> {
 }
 
 impl SetFile {
-    /// The time from which a further change to this file changes its stamp too.
-    pub(super) fn settled_at(&self) -> WallTime {
-        let EntryTime { s, ns } = self.changed;
-        let changed_us = (s as u64)
-            .saturating_mul(1_000_000)
-            .saturating_add(u64::from(ns / 1_000));
-        WallTime(changed_us.saturating_add(RECENT_US[usize::from(ns == 0)]))
+    /// The key of the content's hash in an index. A copy has none.
+    fn key(&self) -> Option<FileStamp> {
+        let key = FileStamp::of(&self.stamp);
+        let of_range = |offset: u64| {
+            FileStamp::of_bytes(
+                &[
+                    &key.0[..],
+                    &offset.to_le_bytes(),
+                    &self.length.to_le_bytes(),
+                ]
+                .concat(),
+            )
+        };
+        self.copy
+            .is_none()
+            .then(|| self.offset.map_or(key, of_range))
     }
 }
 
@@ -181,7 +186,7 @@ impl<'a> Packing<'a> {
         }
 
         if file.length > PACKED_SIZE_MAX {
-            let hash = match self.index.find(file.stamp) {
+            let hash = match self.known_hash(file) {
                 Some(hash) => hash,
                 None => {
                     let local = |error| ClientError::local(file.path.display(), error);
@@ -227,10 +232,7 @@ impl<'a> Packing<'a> {
             return Ok(());
         }
 
-        let known: Option<Vec<Hash>> = files
-            .iter()
-            .map(|file| self.index.find(file.stamp))
-            .collect();
+        let known: Option<Vec<Hash>> = files.iter().map(|file| self.known_hash(file)).collect();
         let known =
             known.and_then(|hashes| Some((self.index.find(stamp_of_pack(&hashes))?, hashes)));
         let (hash, hashes) = known.map_or_else(|| self.read_pack(&files), Ok)?;
@@ -283,16 +285,23 @@ impl<'a> Packing<'a> {
     }
 
     fn check_unchanged(&self, file: &SetFile) -> Result<(), ClientError> {
-        let stamp = || Some(FileStamp::of_file(&file.path.metadata().ok()?));
+        let stamp = || Some(Stamp::of(&file.path.metadata().ok()?));
         if self.is_strict && file.copy.is_none() && stamp() != Some(file.stamp) {
             return Err(ClientError::changed(&file.path));
         }
         Ok(())
     }
 
+    fn known_hash(&mut self, file: &SetFile) -> Option<Hash> {
+        self.index.find(file.key()?)
+    }
+
     fn remember(&mut self, file: &SetFile, hash: Hash) {
-        if file.settled_at() < self.begun_at && file.copy.is_none() {
-            self.index.insert(file.stamp, hash);
+        if let Some(key) = file
+            .key()
+            .filter(|_| is_settled(&file.stamp, self.begun_at))
+        {
+            self.index.insert(key, hash);
         }
     }
 
@@ -325,7 +334,7 @@ impl<'a> Packing<'a> {
                     }
                     SetEntry::File(file) => {
                         let entry = to.add_file(name, file.modified, file.mode, file.length);
-                        to.set_state(entry, file.state, file.changed);
+                        to.set_state(entry, file.state, file.stamp.changed);
                         if let Some((hash, place)) = self.files.get(&std::ptr::from_ref(file)) {
                             to.set_content(entry, *hash, *place);
                         }
@@ -348,7 +357,11 @@ impl<'a> Packing<'a> {
 /// Only the first write to a page of a memory mapping changes a file's times, until that page is
 /// written to the disk. So a file that has a writer is flushed first.
 fn open_to_hash(file: &SetFile) -> io::Result<File> {
-    let opened = File::open(&file.path)?;
+    let mut opened = File::open(&file.path)?;
+    if let Some(offset) = file.offset {
+        opened.seek(SeekFrom::Start(offset))?;
+    }
+
     if node::disk::has_writer(&opened).unwrap_or(false) {
         // A read-only file system may refuse this.
         let _ = opened.sync_data();
@@ -359,7 +372,7 @@ fn open_to_hash(file: &SetFile) -> io::Result<File> {
 fn part_of(file: &SetFile) -> SourcePart {
     SourcePart::File {
         path: file.path.clone(),
-        offset: 0,
+        offset: file.offset.unwrap_or(0),
         length: file.length,
     }
 }

@@ -1,178 +1,236 @@
-//! Reuses the tree of a set that has not changed since the last command.
+//! Compares a set with the tree that was last stored for it, so that work follows the change.
 //!
-//! A set's fingerprint is the hash of everything from which its tree is built, with each file's
-//! stamp in place of its content. The set is the result of the user's rules and ignore files, so a
-//! change to them changes the fingerprint if it matters. The saved tree says nothing about any
-//! cluster: it is looked up there, and uploaded if necessary, like a tree that was just built.
+//! An unchanged set needs no new tree. If a layer has only edited and new entries, those can form a
+//! small layer above the stored one. A set is the result of the upload policy, so an entry that the
+//! policy now treats differently counts as removed.
 //!
 //! ```text
-//! tree | its hash | fingerprint
+//! tree | the `Version` of each entry | hash of the tree | number of entries
 //! ```
 
-use std::fs;
-use std::path::Path;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
-use client::ClientError;
-use content::hash_bytes;
-use content::tree::EntryState;
-use wire::{EntryTime, Hash, WallTime};
+use client::Staged;
+use content::tree::{EntryState, Tree};
+use wire::{EntryKind, EntryTime, Hash};
 
-use super::LocalTree;
-use super::hash_index::{FileStamp, HashIndex, replace_cached};
-use super::walk::{FileSet, SetDirectory, SetEntry, SetFile};
+use super::cache::CacheFile;
+use super::status::is_settled;
+use super::walk::{FileSet, SetDirectory, SetEntry};
+use super::{LocalTree, decode, staged_of};
+
+/// The device, inode, time of change and mode of an entry, which a tree does not have exactly.
+type Version = [u8; 32];
+
+/// The version of a file that had just changed when it was read. It equals no other.
+const UNSETTLED: Version = [0xff; 32];
+
+/// A tree that an earlier command has stored. The cluster may have deleted it since.
+pub(crate) struct SavedTree {
+    pub tree: Arc<Tree<Vec<u8>>>,
+    hash: Hash,
+    versions: Vec<u8>,
+}
+
+/// How a set differs from a saved tree.
+pub(crate) struct Difference {
+    /// The new and changed entries, as a layer that comes before the saved one.
+    pub edits: FileSet,
+    /// The number of those entries.
+    pub count: usize,
+    /// True if the saved tree has an entry that the set lacks, or has with another kind or state.
+    pub has_removals: bool,
+}
+
+struct Comparison<'a> {
+    saved: &'a SavedTree,
+    count: usize,
+    has_removals: bool,
+}
 
 impl LocalTree {
-    /// Like `read`, but builds nothing if the last set with this `name` and index was the same.
-    pub fn reuse_or_read(
-        root: &Path,
-        name: &[u8],
-        set: FileSet,
-        index: &mut HashIndex,
-    ) -> Result<Self, ClientError> {
-        Self::reuse_or_read_at(root, name, set, index, node::Clock::new().wall())
-    }
+    /// Saves a tree that is stored.
+    pub(crate) fn save(&self, file: &CacheFile) {
+        let mut bytes = self.tree.bytes().clone();
+        bytes.extend(version_of_directory(&self.set.root));
 
-    pub(super) fn reuse_or_read_at(
-        root: &Path,
-        name: &[u8],
-        set: FileSet,
-        index: &mut HashIndex,
-        now: WallTime,
-    ) -> Result<Self, ClientError> {
-        let extension = wire::hex(&FileStamp::of_bytes(name).0);
-        let Some(file) = index.file().map(|it| it.with_extension(extension)) else {
-            return Self::read(root, set, index);
-        };
-
-        let mut local = match load(&file, &set) {
-            Some((bytes, hash)) => Self {
-                is_reused: true,
-                ..Self::new(root, set, bytes, hash, index)?
-            },
-            None => {
-                let local = Self::read(root, set, index)?;
-                local.save(&file, now);
-                local
-            }
-        };
-        local.saved_in = Some(file);
-        Ok(local)
-    }
-
-    /// Saves a tree whose files were read after `begun_at`. Errors only make later commands slower.
-    fn save(&self, file: &Path, begun_at: WallTime) {
-        // Without contents, a tree is built as quickly as it is loaded.
-        if self.tree.files().is_empty() {
-            return;
-        }
-
-        // A file that had just changed may have changed again, and still have the same stamp.
-        let description = Description::of(&self.set);
-        if description.settled_at < begun_at {
-            let fingerprint = hash_bytes(&description.bytes);
-            let bytes = [&self.tree.bytes()[..], &self.hash.0, &fingerprint.0].concat();
-            let _ = replace_cached(file, &bytes);
-        }
-    }
-}
-
-/// Returns the saved tree and its hash, if it is intact and describes this set.
-fn load(file: &Path, set: &FileSet) -> Option<(Vec<u8>, Hash)> {
-    let mut bytes = fs::read(file).ok()?;
-    let (rest, fingerprint) = bytes.split_last_chunk()?;
-    let (tree, hash) = rest.split_last_chunk()?;
-
-    let hash = Hash(*hash);
-    if hash_bytes(&Description::of(set).bytes).0 != *fingerprint || hash_bytes(tree) != hash {
-        return None;
-    }
-    bytes.truncate(tree.len());
-    Some((bytes, hash))
-}
-
-/// An unambiguous encoding of a set, whose hash is the fingerprint.
-struct Description {
-    bytes: Vec<u8>,
-    /// The latest `SetFile::settled_at` of the files whose content is stored.
-    settled_at: WallTime,
-}
-
-impl Description {
-    fn of(set: &FileSet) -> Self {
-        let FileSet {
-            root,
-            is_layer,
-            is_edited,
-        } = set;
-
-        // Another release may describe or pack a set differently.
-        let mut description = Self {
-            bytes: env!("CARGO_PKG_VERSION").into(),
-            settled_at: WallTime(0),
-        };
-        description.add_text(&[u8::from(*is_layer), u8::from(*is_edited)]);
-        description.add_directory(root);
-        description
-    }
-
-    fn add_directory(&mut self, directory: &SetDirectory) {
-        let SetDirectory {
-            modified,
-            changed,
-            mode,
-            state,
-            children,
-        } = directory;
-        self.bytes.extend([b'd', *state as u8]);
-        self.bytes.extend(mode.to_le_bytes());
-        self.add_time(*modified);
-        self.add_time(*changed);
-
-        self.bytes.extend(children.len().to_le_bytes());
-        for (name, entry) in children {
-            self.add_text(name);
-            match entry {
-                SetEntry::Directory(inner) => self.add_directory(inner),
-                SetEntry::File(file) => self.add_file(file),
-                SetEntry::Symlink { target, modified } => {
-                    self.bytes.push(b'l');
-                    self.add_text(target);
-                    self.add_time(*modified);
+        // The entries of a tree are in breadth-first order.
+        let mut open = VecDeque::from([&self.set.root]);
+        while let Some(directory) = open.pop_front() {
+            for entry in directory.children.values() {
+                bytes.extend(match entry {
+                    SetEntry::File(file)
+                        if file.state == EntryState::Present
+                            && !is_settled(&file.stamp, self.read_at) =>
+                    {
+                        UNSETTLED
+                    }
+                    _ => version_of(entry),
+                });
+                if let SetEntry::Directory(inner) = entry {
+                    open.push_back(inner);
                 }
             }
         }
+
+        bytes.extend(self.hash.0);
+        bytes.extend(self.tree.entries().len().to_le_bytes());
+        file.write(bytes);
+    }
+}
+
+impl SavedTree {
+    /// Loads the tree that was saved for a set, if there is one.
+    pub(crate) fn load(file: &CacheFile, set: &FileSet) -> Option<Self> {
+        let mut bytes = file.read()?;
+        let (rest, count) = bytes.split_last_chunk()?;
+        let (rest, hash) = rest.split_last_chunk()?;
+        let hash = Hash(*hash);
+
+        let length = usize::from_le_bytes(*count).checked_mul(size_of::<Version>())?;
+        let (tree, versions) = rest.split_at(rest.len().checked_sub(length)?);
+        let versions = versions.to_vec();
+        bytes.truncate(tree.len());
+
+        let tree = Arc::new(decode(bytes, set).ok()?);
+        Some(Self {
+            tree,
+            hash,
+            versions,
+        })
     }
 
-    fn add_file(&mut self, file: &SetFile) {
-        let SetFile {
-            path: _,
-            copy: _,
-            length,
-            modified,
-            changed,
-            mode,
-            stamp,
-            state,
-        } = file;
-        self.bytes.extend([b'f', *state as u8]);
-        self.bytes.extend(mode.to_le_bytes());
-        self.bytes.extend(length.to_le_bytes());
-        self.bytes.extend(stamp.0);
-        self.add_time(*modified);
-        self.add_time(*changed);
+    pub(crate) fn staged(&self) -> Staged {
+        staged_of(&self.tree, self.hash)
+    }
 
-        if *state == EntryState::Present {
-            self.settled_at = self.settled_at.max(file.settled_at());
+    pub(crate) fn compare(&self, set: &FileSet) -> Difference {
+        let mut comparison = Comparison {
+            saved: self,
+            count: 0,
+            has_removals: false,
+        };
+
+        let mut edits = FileSet::layer();
+        edits.is_edited = set.is_edited;
+        if let Some(root) = comparison.directory(&set.root, 0) {
+            edits.root = root;
+        }
+
+        Difference {
+            edits,
+            count: comparison.count,
+            has_removals: comparison.has_removals,
         }
     }
 
-    fn add_time(&mut self, time: EntryTime) {
-        self.bytes.extend(time.s.to_le_bytes());
-        self.bytes.extend(time.ns.to_le_bytes());
+    fn version(&self, position: usize) -> Option<&Version> {
+        self.versions.as_chunks().0.get(position)
+    }
+}
+
+impl Comparison<'_> {
+    /// Returns the edits in and below a directory, if there are any.
+    fn directory(&mut self, directory: &SetDirectory, position: usize) -> Option<SetDirectory> {
+        let tree = &self.saved.tree;
+        let entries = tree.entries();
+        let name_at = |position: &usize| tree.name(&entries[*position]);
+
+        let mut children = BTreeMap::new();
+        let mut saved = tree.children(&entries[position]).peekable();
+        for (name, entry) in &directory.children {
+            while saved.next_if(|at| name_at(at) < &name[..]).is_some() {
+                self.has_removals = true;
+            }
+            let found = saved.next_if(|at| name_at(at) == name);
+            if let Some(edit) = self.entry(entry, found) {
+                children.insert(name.clone(), edit);
+            }
+        }
+        self.has_removals |= saved.next().is_some() || entries[position].state() != directory.state;
+
+        let is_same = entries[position].modified() == directory.modified
+            && self.saved.version(position) == Some(&version_of_directory(directory));
+        self.count += usize::from(!is_same);
+
+        let state = match directory.state {
+            _ if is_same && children.is_empty() => return None,
+            _ if is_same => EntryState::Passed,
+            // The saved layer has the other names.
+            EntryState::Present => EntryState::Pending,
+            state => state,
+        };
+        Some(SetDirectory {
+            state,
+            children,
+            ..*directory
+        })
     }
 
-    fn add_text(&mut self, text: &[u8]) {
-        self.bytes.extend(text.len().to_le_bytes());
-        self.bytes.extend_from_slice(text);
+    /// Returns the edits of an entry, which the saved tree may have at a position.
+    fn entry(&mut self, entry: &SetEntry, position: Option<usize>) -> Option<SetEntry> {
+        let Some(position) = position else {
+            return Some(self.add(entry));
+        };
+        let tree = &self.saved.tree;
+        let saved = &tree.entries()[position];
+
+        let is_same = match (entry, saved.kind()) {
+            (SetEntry::Directory(directory), EntryKind::Directory) => {
+                return self.directory(directory, position).map(SetEntry::Directory);
+            }
+            (SetEntry::File(file), EntryKind::File) if file.state == saved.state() => {
+                (file.length, file.modified) == (saved.length(), saved.modified())
+                    && self.saved.version(position) == Some(&version_of(entry))
+            }
+            (SetEntry::Symlink { target, modified }, EntryKind::Symlink) => {
+                (&target[..], *modified) == (tree.target(saved), saved.modified())
+            }
+            _ => {
+                self.has_removals = true;
+                false
+            }
+        };
+        (!is_same).then(|| self.add(entry))
     }
+
+    fn add(&mut self, entry: &SetEntry) -> SetEntry {
+        self.count += count_of(entry);
+        entry.clone()
+    }
+}
+
+/// The number of entries in and below an entry.
+fn count_of(entry: &SetEntry) -> usize {
+    match entry {
+        SetEntry::Directory(inner) => 1 + inner.children.values().map(count_of).sum::<usize>(),
+        SetEntry::File(_) | SetEntry::Symlink { .. } => 1,
+    }
+}
+
+fn version_of(entry: &SetEntry) -> Version {
+    match entry {
+        SetEntry::Directory(directory) => version_of_directory(directory),
+        SetEntry::File(file) => version(
+            file.stamp.device,
+            file.stamp.inode,
+            file.stamp.changed,
+            file.mode,
+        ),
+        SetEntry::Symlink { .. } => Version::default(),
+    }
+}
+
+fn version_of_directory(directory: &SetDirectory) -> Version {
+    version(0, 0, directory.changed, directory.mode)
+}
+
+fn version(device: u64, inode: u64, changed: EntryTime, mode: u32) -> Version {
+    let rest = u64::from(changed.ns) << 32 | u64::from(mode);
+    let numbers = [device, inode, changed.s as u64, rest].map(u64::to_le_bytes);
+    *numbers
+        .as_flattened()
+        .first_chunk()
+        .expect("they have 32 bytes")
 }

@@ -5,6 +5,8 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 use content::tree::{EntryState, PACK_SIZE_MAX, PACKED_SIZE_MAX};
+use content::workspace::{NodeContent, Workspace};
+use wire::workspace::FileRequest;
 use wire::{EntryKind, WallTime, bytes_text};
 
 use super::*;
@@ -26,6 +28,10 @@ fn a_directory(entries: &str) -> tempfile::TempDir {
         .unwrap();
     }
     dir
+}
+
+fn status_of(path: &Path) -> FileStatus {
+    FileStatus::of(&path.symlink_metadata().unwrap())
 }
 
 fn set_of(path: &Path, rules: &WalkRules<'_>) -> FileSet {
@@ -162,7 +168,7 @@ fn a_layer_describes_a_file_as_it_was_read_even_if_it_has_changed_since_its_list
     let mut set = FileSet::layer();
     for name in ["grows", "goes", "stays"] {
         let path = dir.path().join(name);
-        set.put(&path, &path.metadata().unwrap(), EntryState::Present);
+        set.put(&path, status_of(&path), EntryState::Present);
     }
     fs::write(dir.path().join("grows"), "4567").unwrap();
     fs::remove_file(dir.path().join("goes")).unwrap();
@@ -252,132 +258,231 @@ fn an_edit_changes_a_small_part_of_the_packs_of_a_project() {
     assert!(stored / 20 < 80_000, "{stored} bytes for 20 edits");
 }
 
-/// A directory whose tree is kept for reuse.
-struct Reused {
+/// A directory whose layer is saved.
+struct Saved {
     dir: tempfile::TempDir,
     cache: tempfile::TempDir,
 }
 
-impl Reused {
+impl Saved {
     fn new(entries: &str) -> Self {
-        Self {
+        let saved = Self {
             dir: a_directory(entries),
             cache: tempfile::tempdir().unwrap(),
-        }
+        };
+        saved.save(saved.layer(), WallTime(u64::MAX));
+        saved
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    fn set(&self) -> FileSet {
-        set_of(self.dir.path(), &WalkRules::default())
+    fn file(&self) -> CacheFile {
+        CacheFile(Some(self.cache.path().join("tree")))
     }
 
-    fn read_at(&self, set: FileSet, now: WallTime) -> LocalTree {
-        let index = &mut HashIndex::at(Some(self.cache.path().join("index")));
-        LocalTree::reuse_or_read_at(self.dir.path(), b"name", set, index, now).unwrap()
-    }
-
-    /// Reads a set long after its last change.
-    fn read(&self, set: FileSet) -> LocalTree {
-        self.read_at(set, WallTime(u64::MAX))
-    }
-
-    /// Asserts that the tree of a set is built once, and then reused.
-    fn assert_is_built_once(&self, set: impl Fn() -> FileSet) {
-        let expected = LocalTree::read(self.dir.path(), set(), &mut HashIndex::default()).unwrap();
-        for is_reused in [false, true] {
-            let local = self.read(set());
-            assert_eq!(local.is_reused, is_reused);
-            assert_eq!(local.staged(), expected.staged());
-            assert_contents_match(&local);
+    fn layer(&self) -> FileSet {
+        let mut set = FileSet::layer();
+        let mut open = vec![self.dir.path().to_owned()];
+        while let Some(path) = open.pop() {
+            set.put(&path, status_of(&path), EntryState::Present);
+            if status_of(&path).is_dir() {
+                open.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+            }
         }
+        set
+    }
+
+    fn build(&self, set: FileSet) -> LocalTree {
+        LocalTree::read(self.dir.path(), set, &mut HashIndex::default()).unwrap()
+    }
+
+    fn save(&self, set: FileSet, read_at: WallTime) {
+        LocalTree {
+            read_at,
+            ..self.build(set)
+        }
+        .save(&self.file());
+    }
+
+    fn compare(&self, set: &FileSet) -> Difference {
+        SavedTree::load(&self.file(), set).unwrap().compare(set)
+    }
+
+    /// The directory as a job with these layers sees it.
+    fn seen(&self, layers: &[&Tree<Vec<u8>>]) -> Vec<String> {
+        let mut workspace = Workspace::default();
+        for layer in layers {
+            workspace.push(Tree::clone(layer));
+        }
+
+        let mut seen = Vec::new();
+        let mut open = vec![workspace.find(self.dir.path()).node().unwrap()];
+        while let Some(node) = open.pop() {
+            let NodeContent::Known(at) = workspace.content(&node) else {
+                panic!("{:?} is not stored", workspace.path(node.first));
+            };
+            let (tree, entry) = (workspace.tree(node.first), workspace.entry(node.first));
+            let attributes = (
+                entry.mode(),
+                entry.modified(),
+                tree.changed(entry),
+                tree.target(entry),
+            );
+            seen.push(format!(
+                "{:?} {attributes:?} {}",
+                workspace.path(at),
+                workspace.entry(at).hash()
+            ));
+            open.extend(workspace.children(&node, 0).map(|(_, _, child)| child));
+        }
+        seen.sort();
+        seen
     }
 }
 
 #[test]
-fn a_tree_is_reused_until_an_entry_changes() {
-    let tree = Reused::new("a=1 same=1 b/c=2 b/d=3 link>a");
-    tree.assert_is_built_once(|| tree.set());
+fn edits_above_the_saved_layer_show_the_same_as_a_new_layer() {
+    let tree = Saved::new("a=1 same=1 b/c=2 b/d=3 link>a");
+    let base = SavedTree::load(&tree.file(), &tree.layer()).unwrap().tree;
+    assert_eq!(tree.compare(&tree.layer()).count, 0);
 
-    let changes: [&dyn Fn() -> std::io::Result<()>; 7] = [
+    let changes: [&dyn Fn() -> std::io::Result<()>; 6] = [
         &|| fs::write(tree.path("b/c"), "longer"),
         &|| fs::write(tree.path("b/new"), ""),
-        &|| fs::rename(tree.path("b/d"), tree.path("b/e")),
-        &|| fs::remove_file(tree.path("same")),
         &|| fs::set_permissions(tree.path("a"), fs::Permissions::from_mode(0o700)),
         &|| fs::remove_file(tree.path("link")).and(symlink("b", tree.path("link"))),
-        &|| fs::create_dir(tree.path("empty")),
+        &|| fs::create_dir_all(tree.path("e/f")).and(fs::write(tree.path("e/f/g"), "4")),
+        &|| fs::write(tree.path("next"), "9").and(fs::rename(tree.path("next"), tree.path("b/d"))),
     ];
     for change in changes {
         change().unwrap();
-        tree.assert_is_built_once(|| tree.set());
+        let difference = tree.compare(&tree.layer());
+        assert!(!difference.has_removals);
+
+        let edits = tree.build(difference.edits);
+        assert_contents_match(&edits);
+        assert!(!listed(&edits).contains("same"));
+        assert_eq!(
+            tree.seen(&[edits.tree(), &base]),
+            tree.seen(&[tree.build(tree.layer()).tree()])
+        );
     }
 }
 
 #[test]
-fn a_file_with_the_size_and_time_of_its_predecessor_is_not_mistaken_for_it() {
-    let tree = Reused::new("a=1");
-    let other = a_directory("a=2");
-    tree.assert_is_built_once(|| tree.set());
-
-    let modified = tree.path("a").metadata().unwrap().modified().unwrap();
-    let file = fs::File::open(other.path().join("a")).unwrap();
-    file.set_modified(modified).unwrap();
-    tree.assert_is_built_once(|| {
-        let mut set = tree.set();
-        let source = other.path().join("a");
-        set.add(Path::new("a"), &source, &WalkRules::default())
-            .unwrap();
-        set
-    });
+fn an_entry_that_is_gone_or_has_another_kind_is_a_removal() {
+    let changes: [fn(&Saved) -> std::io::Result<()>; 4] = [
+        |tree| fs::remove_file(tree.path("a")),
+        |tree| fs::remove_file(tree.path("b/z")),
+        |tree| fs::rename(tree.path("b/c"), tree.path("b/d")),
+        |tree| fs::remove_file(tree.path("a")).and(fs::create_dir(tree.path("a"))),
+    ];
+    for change in changes {
+        let tree = Saved::new("a=1 b/c=2 b/z=3");
+        change(&tree).unwrap();
+        assert!(tree.compare(&tree.layer()).has_removals);
+    }
 }
 
 #[test]
-fn a_layer_is_not_reused_if_the_rules_treat_a_file_differently() {
-    let tree = Reused::new("a=1 b=2");
-    let layer = |state, content: Option<&[u8]>| {
-        let mut set = FileSet::layer();
-        for (name, state) in [("a", EntryState::Present), ("b", state)] {
-            set.put(
-                &tree.path(name),
-                &tree.path(name).metadata().unwrap(),
-                state,
-            );
+fn an_entry_that_the_rules_treat_differently_is_a_removal() {
+    let tree = Saved::new("a=1 b/c=2");
+    for name in ["a", "b"] {
+        for state in [EntryState::Pending, EntryState::Hidden] {
+            let mut set = tree.layer();
+            set.put(&tree.path(name), status_of(&tree.path(name)), state);
+            assert!(tree.compare(&set).has_removals, "{name} {state:?}");
         }
-        if let Some(content) = content {
-            set.replace_content(&tree.path("b"), content).unwrap();
-        }
-        set
-    };
-
-    for state in [EntryState::Present, EntryState::Pending, EntryState::Hidden] {
-        tree.assert_is_built_once(|| layer(state, None));
-    }
-    for content in [b"x", b"y"] {
-        tree.assert_is_built_once(|| layer(EntryState::Present, Some(content)));
     }
 }
 
 #[test]
-fn a_tree_with_a_file_that_has_just_changed_is_not_reused() {
-    let tree = Reused::new("a=1");
-    let changed = tree.path("a").metadata().unwrap().modified().unwrap();
-    let changed = changed.duration_since(std::time::UNIX_EPOCH).unwrap();
+fn a_file_with_the_size_and_times_of_its_predecessor_is_not_mistaken_for_it() {
+    let tree = Saved::new("a=1");
+    let mut status = status_of(&tree.path("a"));
+    status.stamp.inode += 1;
 
-    tree.read_at(tree.set(), WallTime(changed.as_micros() as u64 + 10_000));
-    tree.assert_is_built_once(|| tree.set());
+    let mut set = tree.layer();
+    set.put(&tree.path("a"), status, EntryState::Present);
+    assert_eq!(tree.compare(&set).count, 1);
+}
+
+#[test]
+fn a_file_that_had_just_changed_is_read_again() {
+    let tree = Saved::new("a=1");
+    let changed = changed_at(&status_of(&tree.path("a")).stamp);
+
+    tree.save(tree.layer(), WallTime(changed.0 + 10_000));
+    assert_eq!(tree.compare(&tree.layer()).count, 1);
 }
 
 #[test]
 fn a_damaged_tree_is_not_reused() {
-    let tree = Reused::new("name=1");
-    let file = tree.read(tree.set()).saved_in.unwrap();
+    let tree = Saved::new("name=1");
+    let file = tree.file().0.unwrap();
 
     let mut bytes = fs::read(&file).unwrap();
     let name = bytes.windows(4).position(|it| it == b"name").unwrap();
     bytes[name] = b'g';
     fs::write(&file, bytes).unwrap();
-    tree.assert_is_built_once(|| tree.set());
+    assert!(SavedTree::load(&tree.file(), &tree.layer()).is_none());
+}
+
+#[test]
+fn a_listing_stores_only_the_kept_files_and_ranges() {
+    let tree = Saved::new("kept=1 other=2 large=0123456789");
+    let (kept, large) = (tree.path("kept"), tree.path("large"));
+    let range = |offset, length| FileRequest::Range {
+        path: &large,
+        offset,
+        length,
+    };
+
+    let mut set = tree.layer();
+    set.keep_only(&[
+        FileRequest::Content(&kept),
+        range(2, 3),
+        range(8, 100),
+        range(10, 1),
+    ]);
+    let listing = tree.build(set);
+    assert_contents_match(&listing);
+
+    let mut workspace = Workspace::default();
+    workspace.push(Tree::clone(listing.tree()));
+    let is_stored = |name| {
+        workspace.content(&workspace.find(&tree.path(name)).node().unwrap()) != NodeContent::Pending
+    };
+    assert_eq!(
+        ["kept", "other", "large"].map(is_stored),
+        [true, false, false]
+    );
+
+    let ranges = workspace.ranges_of(&large).into_iter();
+    let ranges =
+        Vec::from_iter(ranges.map(|range| (range.bytes, workspace.entry(range.entry).hash())));
+    assert_eq!(
+        ranges,
+        [(2..5, hash_bytes(b"234")), (8..10, hash_bytes(b"89"))]
+    );
+    assert!(
+        workspace
+            .find(Path::new(content::ranges::DIRECTORY))
+            .node()
+            .is_none()
+    );
+}
+
+#[test]
+fn a_range_of_a_file_that_has_changed_is_not_stored() {
+    let tree = Saved::new("large=0123456789");
+    let mut set = FileSet::layer();
+    set.put_range(&tree.path("large"), status_of(&tree.path("large")), 2..5);
+    fs::write(tree.path("large"), "another text").unwrap();
+
+    let mut workspace = Workspace::default();
+    workspace.push(Tree::clone(tree.build(set).tree()));
+    assert_eq!(workspace.ranges_of(&tree.path("large")), []);
 }

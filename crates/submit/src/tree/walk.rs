@@ -5,8 +5,9 @@ use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use client::ClientError;
 use content::Stamp;
@@ -15,11 +16,11 @@ use job::is_of_system;
 use tempfile::TempPath;
 use wire::EntryTime;
 
-use super::hash_index::FileStamp;
 use super::ignore_files::IgnoreFiles;
+use super::status::FileStatus;
 
 /// Local files with the paths that they get in a tree. Only their metadata has been read.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct FileSet {
     pub(super) root: SetDirectory,
     /// True for a workspace layer: see `FileSet::layer`.
@@ -28,7 +29,7 @@ pub struct FileSet {
     pub(super) is_edited: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct SetDirectory {
     pub(super) modified: EntryTime,
     pub(super) changed: EntryTime,
@@ -37,7 +38,7 @@ pub(super) struct SetDirectory {
     pub(super) children: BTreeMap<Vec<u8>, SetEntry>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum SetEntry {
     Directory(SetDirectory),
     File(SetFile),
@@ -47,19 +48,20 @@ pub(super) enum SetEntry {
     },
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct SetFile {
     /// The local file from which the content is read.
     pub(super) path: PathBuf,
+    /// Set if the content is a range of that file (`content::ranges`), which begins here.
+    pub(super) offset: Option<u64>,
     pub(super) length: u64,
     pub(super) modified: EntryTime,
     pub(super) mode: u32,
-    pub(super) stamp: FileStamp,
-    /// The time of the last change to the file's content or metadata.
-    pub(super) changed: EntryTime,
+    /// The stamp of the local file when it was added, even if there is a copy.
+    pub(super) stamp: Stamp,
     pub(super) state: EntryState,
     /// Set if `path` is a temporary copy.
-    pub(super) copy: Option<TempPath>,
+    pub(super) copy: Option<Arc<TempPath>>,
 }
 
 /// Returns true for an entry to leave out. It is called with the real path.
@@ -96,25 +98,25 @@ impl Default for SetDirectory {
 }
 
 impl SetDirectory {
-    pub(super) fn of(metadata: &Metadata) -> Self {
+    pub(super) fn of(status: FileStatus) -> Self {
         Self {
-            modified: Stamp::of(metadata).modified,
-            changed: Stamp::of(metadata).changed,
-            mode: metadata.mode(),
+            modified: status.stamp.modified,
+            changed: status.stamp.changed,
+            mode: status.mode,
             ..Self::default()
         }
     }
 }
 
 impl SetFile {
-    pub(super) fn of(path: &Path, metadata: &Metadata) -> Self {
+    pub(super) fn of(path: &Path, status: FileStatus) -> Self {
         Self {
             path: path.to_owned(),
-            length: metadata.len(),
-            modified: Stamp::of(metadata).modified,
-            mode: metadata.mode(),
-            stamp: FileStamp::of_file(metadata),
-            changed: Stamp::of(metadata).changed,
+            offset: None,
+            length: status.len(),
+            modified: status.stamp.modified,
+            mode: status.mode,
+            stamp: status.stamp,
             state: EntryState::Present,
             copy: None,
         }
@@ -182,7 +184,9 @@ impl FileSet {
                     .nth(names.len() - 1 - position)
                     .filter(|it| it.ends_with(name));
                 let metadata = original.and_then(|path| path.metadata().ok());
-                SetEntry::Directory(metadata.as_ref().map(SetDirectory::of).unwrap_or_default())
+                SetEntry::Directory(
+                    metadata.map_or_default(|found| SetDirectory::of(FileStatus::of(&found))),
+                )
             };
 
             let entry = at
@@ -268,7 +272,7 @@ impl Walk<'_> {
         let ignored = &at.ignored.with_zg_ignore(at.path)?;
         self.open.push(at.real.to_owned());
 
-        let mut directory = SetDirectory::of(metadata);
+        let mut directory = SetDirectory::of(FileStatus::of(metadata));
         for entry in entries {
             let name = entry.file_name();
             let metadata = match entry.metadata() {
@@ -413,5 +417,5 @@ fn file_entry(path: &Path, metadata: &Metadata) -> Result<SetEntry, ClientError>
         ));
     }
 
-    Ok(SetEntry::File(SetFile::of(path, metadata)))
+    Ok(SetEntry::File(SetFile::of(path, FileStatus::of(metadata))))
 }

@@ -1,5 +1,5 @@
 //! The process that serves file requests for one user and cluster, as long as jobs from this
-//! computer are unfinished.
+//! computer are unfinished or environments are being uploaded.
 //!
 //! It listens on an abstract socket, whose name the kernel frees when the process exits. The name
 //! therefore serves both as a lock and as the way to wake the process.
@@ -20,12 +20,13 @@ use node::channel::{self, Receiver, RecvTimeoutError};
 use node::directory::host_name;
 use rustix::net::{RecvFlags, recv};
 use wire::query::ListAsking;
-use wire::workspace::AskingJobs;
+use wire::workspace::{AskingJobs, WorkspaceUpdate};
 use wire::{ErrorCode, Hash, Instant, JobId};
 
+use super::background::Uploader;
 use super::places::records_directory;
 use super::records::{self, Decisions, Wait, WaitCause, computer_id};
-use super::upload::ServedJob;
+use super::served_job::{Served, ServedJob};
 
 /// Pause between two queries. The leader answers only when a job requests a file, or after almost a
 /// second.
@@ -66,6 +67,8 @@ struct Agent {
     waits: Option<Vec<Wait>>,
     /// The jobs that have waited for the user, and may have `Decisions`.
     prompted: BTreeSet<JobId>,
+    /// The job that was served last.
+    served: Option<JobId>,
     /// The time of the last new job or upload.
     active_at: Instant,
 }
@@ -74,8 +77,9 @@ struct Agent {
 /// another process is already serving them.
 pub fn serve(connection: Connection) -> Result<(), Failure> {
     let mut agent = Agent::new(connection);
+    let mut uploader = Uploader::new(agent.computer);
     while let Ok(socket) = address_of(agent.computer).and_then(|it| UnixDatagram::bind_addr(&it)) {
-        let has_cluster = agent.serve(&socket);
+        let has_cluster = agent.serve(&socket, &mut uploader);
         drop(socket);
 
         if !has_cluster {
@@ -83,7 +87,7 @@ pub fn serve(connection: Connection) -> Result<(), Failure> {
         }
 
         // A job may have been submitted just before the socket was closed.
-        if agent.list()?.count == 0 {
+        if agent.list()?.count == 0 && !uploader.has_records() {
             agent.prune();
             break;
         }
@@ -98,6 +102,7 @@ impl Agent {
             jobs: BTreeMap::new(),
             waits: None,
             prompted: BTreeSet::new(),
+            served: None,
             active_at: connection.clock().now(),
             connection,
         }
@@ -131,9 +136,13 @@ impl Agent {
     }
 
     fn list(&mut self) -> Result<AskingJobs, ClientError> {
+        let served = self
+            .served
+            .and_then(|id| Some((id, self.jobs.get(&id)?.0.known_uploads())));
         self.connection.watch_file_requests(&ListAsking {
             computer: self.computer,
-            is_uploading: self.jobs.values().any(|(job, _)| job.has_more_to_send()),
+            is_uploading: false,
+            served,
         })
     }
 
@@ -153,7 +162,7 @@ impl Agent {
     }
 
     /// Runs the serving loop. Returns false if it stopped because the cluster is unreachable.
-    fn serve(&mut self, socket: &UnixDatagram) -> bool {
+    fn serve(&mut self, socket: &UnixDatagram, uploader: &mut Uploader) -> bool {
         let mut clock = self.connection.clock();
         let mut seen_at = clock.now();
         let mut has_jobs = true;
@@ -161,15 +170,17 @@ impl Agent {
         while self.connection.cluster().dir.exists() {
             let listed = self.list();
             let has_failed = listed.is_err();
+            let is_uploading = uploader.poll(self.connection.cluster());
+            let mut has_served = false;
             match listed {
                 Ok(jobs) => {
                     seen_at = clock.now();
                     has_jobs = jobs.count > 0;
-                    self.serve_all(&jobs.asking, has_jobs);
+                    has_served = self.serve_all(jobs);
                 }
                 // A job may have been submitted while the request was timing out.
                 Err(_) if !has_jobs && receive_news(socket, PAUSE) => has_jobs = true,
-                Err(_) if !has_jobs || self.is_key_refused() => return false,
+                Err(_) if !has_jobs && !is_uploading || self.is_key_refused() => return false,
                 Err(_) if self.since(seen_at) > OUTAGE_MAX => return false,
                 Err(_) => {
                     if let Some(connection) = self.reconnect() {
@@ -180,7 +191,11 @@ impl Agent {
                 }
             }
 
-            if !has_jobs && self.since(self.active_at) > LINGER {
+            if has_served {
+                uploader.pause();
+                continue;
+            }
+            if !has_jobs && !is_uploading && self.since(self.active_at) > LINGER {
                 return true;
             }
 
@@ -199,40 +214,40 @@ impl Agent {
         false
     }
 
-    fn serve_all(&mut self, asking: &[JobId], has_jobs: bool) {
+    /// Returns true if there were file requests, and all of them are served.
+    fn serve_all(&mut self, jobs: AskingJobs) -> bool {
+        let has_jobs = jobs.count > 0;
+        let mut update = self.served.zip(jobs.update);
+
         let now = self.connection.clock().now();
         let idle_max = wire::Duration::from_secs(JOB_IDLE_MAX.as_secs());
         self.jobs
             .retain(|_, (_, asked_at)| has_jobs && now.since(*asked_at) < idle_max);
 
-        // File requests take priority over uploading the rest of a software environment.
-        let mut jobs = asking.to_vec();
-        let unfinished = self
-            .jobs
-            .iter()
-            .filter(|(_, (job, _))| job.has_more_to_send());
-        jobs.extend(
-            unfinished
-                .map(|(id, _)| id)
-                .filter(|id| !asking.contains(id)),
-        );
-
         let mut waits = Vec::new();
-        for job in jobs {
-            let own = self.serve_job(job).unwrap_or_else(|failure| {
-                self.jobs.remove(&job);
-                // A command that waits for the job reports this outage itself.
-                if failure.has_code(ErrorCode::NoLeader) {
-                    return Vec::new();
-                }
+        let mut has_served = !jobs.asking.is_empty();
+        for job in jobs.asking {
+            let update = update
+                .take_if(|(served, _)| *served == job)
+                .map(|(_, update)| update);
+            let outcome = self.serve_job(job, update);
+            has_served &= outcome.as_ref().is_ok_and(|served| served.is_complete);
+            let own = outcome
+                .map(|served| served.waits)
+                .unwrap_or_else(|failure| {
+                    self.jobs.remove(&job);
+                    // A command that waits for the job reports this outage itself.
+                    if failure.has_code(ErrorCode::NoLeader) {
+                        return Vec::new();
+                    }
 
-                let number = self.connection.job_by_id(job).map_or(0, |it| it.number);
-                vec![Wait {
-                    job: job.to_string(),
-                    number,
-                    cause: WaitCause::Failure(failure.message),
-                }]
-            });
+                    let number = self.connection.job_by_id(job).map_or(0, |it| it.number);
+                    vec![Wait {
+                        job: job.to_string(),
+                        number,
+                        cause: WaitCause::Failure(failure.message),
+                    }]
+                });
             if own.is_empty() {
                 self.active_at = self.connection.clock().now();
             } else {
@@ -244,28 +259,30 @@ impl Agent {
         if self.waits.as_ref() != Some(&waits) && Wait::save_all(self.computer, &waits).is_ok() {
             self.waits = Some(waits);
         }
+        has_served
     }
 
-    fn serve_job(&mut self, id: JobId) -> Result<Vec<Wait>, Failure> {
+    fn serve_job(&mut self, id: JobId, update: Option<WorkspaceUpdate>) -> Result<Served, Failure> {
         let now = self.connection.clock().now();
         let job = match self.jobs.remove(&id) {
             Some((job, _)) => Some(job),
             None => ServedJob::load(&mut self.connection, id)?,
         };
         let Some(mut job) = job else {
-            return Ok(Vec::new());
+            return Ok(Served::default());
         };
 
         let cluster = self.connection.cluster().clone();
         let computer = self.computer;
-        let waits = thread::scope(|scope| {
+        let served = thread::scope(|scope| {
             let (_until_done, done) = channel::unbounded();
             scope.spawn(move || report_upload(&cluster, computer, &done));
-            job.serve(&mut self.connection)
+            job.serve(&mut self.connection, update)
         })?;
 
         self.jobs.insert(id, (job, now));
-        Ok(waits)
+        self.served = Some(id);
+        Ok(served)
     }
 }
 
@@ -293,6 +310,7 @@ fn report_upload(cluster: &Cluster, computer: Hash, done: &Receiver<()>) {
             let _ = connection.ask(&ListAsking {
                 computer,
                 is_uploading: true,
+                served: None,
             });
         }
     }

@@ -1,11 +1,11 @@
-//! Compiles the Python modules of an environment that have no bytecode, before the environment is
-//! stored.
+//! Compiles the Python modules of an environment that have no bytecode, while the environment is
+//! uploaded.
 //!
 //! uv writes no bytecode when it installs packages. Locally, the first import makes up for that. On
 //! a cluster, every chunk would compile again, because its changes to an environment are not kept.
 
 use std::ffi::OsStr;
-use std::fs;
+
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -13,57 +13,75 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
 
-use client::report::Notes;
 use rustix::fs::{Access, access};
 
 use super::software::libraries;
-use crate::tree::{cache_directory, replace_cached};
+use crate::tree::CacheFile;
 
 /// One process is started per this many modules, up to one for each CPU.
 const MODULES_PER_PROCESS: usize = 50;
 
-/// Compiles the modules of an environment, with its own interpreter. `shown` names the environment
-/// in notes.
-pub(crate) fn compile(environment: &Path, shown: &str, notes: &dyn Notes) {
-    for library in libraries(environment) {
-        let Some(record) = record_of(&library) else {
-            continue;
-        };
-        if fs::read(&record).is_ok_and(|state| state == state_of(&library)) {
-            continue;
-        }
+/// The modules of an environment that lack bytecode.
+#[derive(Default)]
+pub(crate) struct Compilation(Vec<Library>);
 
-        let python = python_of(environment, &library);
-        let Some((python, ending)) = python.zip(ending_of(&library)) else {
-            continue;
-        };
+struct Library {
+    path: PathBuf,
+    /// The environment's own interpreter.
+    python: PathBuf,
+    modules: Vec<PathBuf>,
+}
 
-        let mut modules = Vec::new();
-        find_modules(&library, &ending, &mut modules);
-        let count = modules.len();
-        if count > 0 {
-            let step = format!("compiling {count} Python modules in {shown}");
-            if notes.is_watched() {
-                notes.status(&step);
+impl Compilation {
+    pub(super) fn find(environment: &Path) -> Self {
+        let mut found = Vec::new();
+        for path in libraries(environment) {
+            let record = record_of(&path);
+            if record.0.is_none() || record.read() == Some(state_of(&path)) {
+                continue;
+            }
+            let Some((python, ending)) = python_of(environment, &path).zip(ending_of(&path)) else {
+                continue;
+            };
+
+            let mut modules = Vec::new();
+            find_modules(&path, &ending, &mut modules);
+            if modules.is_empty() {
+                record.write(state_of(&path));
             } else {
-                notes.note(&format!("zg: {step}"));
-            }
-            if let Err(error) = run(&python, &library, &modules) {
-                notes.note(&format!(
-                    "zg: cannot compile the Python modules in {shown}, so chunks will start slower: {error}"
-                ));
+                found.push(Library {
+                    path,
+                    python,
+                    modules,
+                });
             }
         }
+        Self(found)
+    }
 
-        // Some modules never compile. They are tried again only when the packages change.
-        let _ = replace_cached(&record, &state_of(&library));
+    pub(crate) fn module_count(&self) -> usize {
+        self.0.iter().map(|library| library.modules.len()).sum()
+    }
+
+    pub(crate) fn run(&self) -> io::Result<()> {
+        for Library {
+            path,
+            python,
+            modules,
+        } in &self.0
+        {
+            let compiled = run(python, path, modules);
+            // Some modules never compile. They are tried again only when the packages change.
+            record_of(path).write(state_of(path));
+            compiled?;
+        }
+        Ok(())
     }
 }
 
 /// The file with the state in which a library was last compiled.
-fn record_of(library: &Path) -> Option<PathBuf> {
-    let hash = content::hash_bytes(library.as_os_str().as_bytes());
-    Some(cache_directory()?.join(format!("compiled-{hash}")))
+fn record_of(library: &Path) -> CacheFile {
+    CacheFile::new("compiled", library.as_os_str().as_bytes())
 }
 
 /// Returns a fingerprint of a library, which changes when a package is installed or removed.

@@ -1,14 +1,19 @@
 //! Git support for workspaces: finds the tracked files, and removes credentials from git's
 //! configuration.
 
+use std::ffi::CStr;
+use std::hash::{Hash, Hasher};
+use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 
 use content::Stamp;
 use job::is_repository;
 use wire::EntryTime;
-use wire::path::as_path;
+
+use crate::tree::{CacheFile, FileStamp, is_settled};
 
 /// Settings without which git would read every file, because inodes and owners differ on a worker.
 pub(crate) const SETTINGS: [(&str, &str); 2] =
@@ -48,14 +53,14 @@ pub(crate) fn head(top: &Path) -> Option<String> {
     Some(String::from_utf8(line).ok()?.trim_end().to_owned())
 }
 
-/// The time at which the index of a repository or a worktree was written.
-pub(crate) fn index_time(top: &Path) -> Option<EntryTime> {
+/// The stamp of the index of a repository or a worktree.
+pub(crate) fn index_stamp(top: &Path) -> Option<Stamp> {
     let link = top.join(".git");
     let own = match std::fs::read_to_string(&link) {
         Ok(text) => top.join(text.strip_prefix("gitdir: ")?.trim_end()),
         Err(_) => link,
     };
-    Some(Stamp::of(&own.join("index").metadata().ok()?).modified)
+    Some(Stamp::of(&own.join("index").metadata().ok()?))
 }
 
 /// True if git could miss a change of this file with `SETTINGS`, which make it compare only the size
@@ -65,37 +70,105 @@ pub(crate) fn hides_change(file: &Stamp, index_time: EntryTime) -> bool {
         && (index_time.s, index_time.ns) < (file.changed.s, file.changed.ns)
 }
 
-/// The absolute paths of a repository's tracked files, sorted by their bytes.
+/// The files that git tracks in a project. They are listed on first use.
+pub(crate) struct TrackedFiles {
+    pub top: Option<PathBuf>,
+    list: OnceLock<TrackedList>,
+}
+
 #[derive(Default)]
-pub(crate) struct TrackedFiles(Vec<Vec<u8>>);
+struct TrackedList {
+    /// The relative paths, sorted by their bytes. Each ends with a zero byte.
+    text: Vec<u8>,
+    paths: Vec<Range<usize>>,
+}
 
 impl TrackedFiles {
-    /// Asks git for the files. There are none if git fails.
-    pub(crate) fn of(top: &Path) -> Self {
-        let names = run(top, &["ls-files", "-z"]).unwrap_or_default();
-        let top = top.as_os_str().as_bytes();
-
-        let names = names.split(|byte| *byte == 0).filter(|it| !it.is_empty());
-        let mut paths = Vec::from_iter(names.map(|name| [top, b"/", name].concat()));
-        paths.sort();
-        paths.dedup();
-        Self(paths)
+    pub(crate) fn of(top: Option<PathBuf>) -> Self {
+        let list = OnceLock::new();
+        Self { top, list }
     }
 
-    pub(crate) fn paths(&self) -> impl Iterator<Item = &Path> {
-        self.0.iter().map(|path| as_path(path))
+    /// The paths relative to the project, sorted by their bytes.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &[u8]> {
+        let list = self.list();
+        list.paths.iter().map(|range| &list.text[range.clone()])
     }
 
     pub(crate) fn contains(&self, path: &Path) -> bool {
-        let path = path.as_os_str().as_bytes();
-        self.0.binary_search_by(|it| it[..].cmp(path)).is_ok()
+        self.relative(path)
+            .is_some_and(|inner| self.first_from(inner) == Some(inner))
     }
 
     pub(crate) fn has_any_below(&self, directory: &Path) -> bool {
-        let prefix = [directory.as_os_str().as_bytes(), b"/"].concat();
-        let first = self.0.partition_point(|path| *path < prefix);
-        self.0.get(first).is_some_and(|it| it.starts_with(&prefix))
+        let prefix = match self.relative(directory) {
+            None => return false,
+            Some([]) => Vec::new(),
+            Some(inner) => [inner, b"/"].concat(),
+        };
+        self.first_from(&prefix)
+            .is_some_and(|path| path.starts_with(&prefix))
     }
+
+    fn relative<'a>(&self, path: &'a Path) -> Option<&'a [u8]> {
+        Some(
+            path.strip_prefix(self.top.as_ref()?)
+                .ok()?
+                .as_os_str()
+                .as_bytes(),
+        )
+    }
+
+    /// The first path that does not sort before `start`.
+    fn first_from(&self, start: &[u8]) -> Option<&[u8]> {
+        let TrackedList { text, paths } = self.list();
+        let first = paths.partition_point(|range| &text[range.clone()] < start);
+        Some(&text[paths.get(first)?.clone()])
+    }
+
+    fn list(&self) -> &TrackedList {
+        self.list.get_or_init(|| {
+            let text = self.top.as_deref().and_then(list_files).unwrap_or_default();
+
+            let mut paths = Vec::new();
+            let mut start = 0;
+            while let Ok(path) = CStr::from_bytes_until_nul(&text[start..]) {
+                paths.push(start..start + path.count_bytes());
+                start += path.count_bytes() + 1;
+            }
+            TrackedList { text, paths }
+        })
+    }
+}
+
+impl Hash for TrackedFiles {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (&self.top, &self.list().text).hash(state);
+    }
+}
+
+/// Returns `TrackedList::text`. git is asked only if its index has changed since the last time.
+fn list_files(top: &Path) -> Option<Vec<u8>> {
+    let now = node::Clock::new().wall();
+    let stamp = index_stamp(top)?;
+    let key = FileStamp::of(&stamp).0;
+
+    let file = CacheFile::new("tracked", top.as_os_str().as_bytes());
+    if let Some(mut text) = file.read().filter(|saved| saved.ends_with(&key)) {
+        text.truncate(text.len() - key.len());
+        return Some(text);
+    }
+
+    let printed = run(top, &["ls-files", "-z"])?;
+    let mut paths = Vec::from_iter(printed.split_inclusive(|byte| *byte == 0));
+    paths.sort();
+    paths.dedup();
+
+    let text = paths.concat();
+    if is_settled(&stamp, now) {
+        file.write([&text[..], &key].concat());
+    }
+    Some(text)
 }
 
 /// The real path of the repository, if `top` is one of its linked worktrees. The repository must

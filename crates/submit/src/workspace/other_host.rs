@@ -59,10 +59,7 @@ impl OtherHost {
 }
 
 fn path_of(request: &OpenFileRequest) -> &Path {
-    match FileRequest::decode(&request.path) {
-        Some(FileRequest::Content(path) | FileRequest::Lookup(path)) => path,
-        None => Path::new("/"),
-    }
+    FileRequest::decode(&request.path).map_or(Path::new("/"), FileRequest::path)
 }
 
 #[cfg(test)]

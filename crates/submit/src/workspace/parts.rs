@@ -3,11 +3,12 @@
 //! A tracked file is a part of its own. Otherwise a directory is stored whole or not at all, so
 //! that nothing is sent of a large data set that the job may not use.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use wire::path::is_within;
+use wire::path::{as_path, is_within};
 
 use super::git;
 use super::rules::Rule;
@@ -48,7 +49,7 @@ struct Division<'a, 'b> {
     parts: ProjectParts,
     /// A part with more bytes than this is not scanned completely.
     bytes_max: u64,
-    tracked: HashSet<EntryId>,
+
     /// The topmost of the ignored entries and of git's objects that were found so far.
     ignored: Vec<EntryId>,
     objects: Vec<EntryId>,
@@ -67,7 +68,7 @@ pub(crate) fn divide(
         scan,
         parts: ProjectParts::default(),
         bytes_max,
-        tracked: HashSet::new(),
+
         ignored: Vec::new(),
         objects: Vec::new(),
     };
@@ -114,26 +115,32 @@ pub(crate) fn size_of_file(scan: &Scan<'_>, file: EntryId) -> u64 {
 impl Division<'_, '_> {
     /// Finds the tracked files. Returns those that could still be stored, smallest first.
     fn find_tracked(&mut self, project: EntryId) -> Vec<EntryId> {
-        let tracked = self.scan.policy.tracked();
+        let tracked = &self.scan.policy.tracked;
         self.scan.read_ahead(&[project], ReadLimit::NONE, |entry| {
             tracked.has_any_below(&entry.path)
         });
 
+        let Some(top) = &tracked.top else {
+            return Vec::new();
+        };
+
         // The files of a directory follow each other, so the directory is looked up only once.
         let mut files = Vec::new();
-        let paths = Vec::from_iter(
-            tracked
-                .paths()
-                .flat_map(|it| it.parent().zip(it.file_name())),
-        );
-        for siblings in paths.chunk_by(|first, second| first.0 == second.0) {
-            if let Some(directory) = self.scan.find(siblings[0].0) {
-                for (_, name) in siblings {
-                    files.extend(self.scan.child(directory, name));
-                }
+        let mut last = None;
+        for path in tracked.paths() {
+            let slash = path.iter().rposition(|byte| *byte == b'/');
+            let (above, name) = path.split_at(slash.map_or(0, |slash| slash + 1));
+
+            last.take_if(|(known, _)| *known != above);
+            let (_, directory) =
+                last.get_or_insert_with(|| (above, self.scan.find(&top.join(as_path(above)))));
+            if let Some(file) =
+                directory.and_then(|id| self.scan.child(id, OsStr::from_bytes(name)))
+            {
+                self.scan.mark_tracked(file);
+                files.push(file);
             }
         }
-        self.tracked.extend(&files);
 
         let scan = &*self.scan;
         files.retain(|id| scan[*id].can_be_sent() && !scan[*id].is_present);
@@ -208,7 +215,7 @@ impl Division<'_, '_> {
                 part.directories.push(id);
                 part.bytes += ENTRY_SIZE_MIN;
                 open.extend(self.own_children(id));
-            } else if !entry.is_present && !self.tracked.contains(&id) {
+            } else if !entry.is_present && !entry.is_tracked {
                 part.top.get_or_insert(id);
                 part.files.push(id);
                 part.bytes += size_of_file(self.scan, id);

@@ -13,31 +13,32 @@
 //!
 //! Files in a project can therefore only restrict what is uploaded.
 
-use std::collections::{BTreeMap, HashSet};
-use std::ffi::{OsStr, OsString};
-use std::fs::{File, Metadata};
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::File;
 use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
+
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 
 use client::ClientError;
 use client::cluster::known::KnownClusters;
 use client::request::Text;
+use content::Stamp;
 use content::workspace::{ENVIRONMENT_MARKS, is_part_of_venv};
 use job::{git_objects_of, looks_private};
-use node::file_systems::{MountTable, read_mounts};
+use node::file_systems::MountTable;
 use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
 use wire::WallTime;
 use wire::path::as_path;
 
 use super::git::TrackedFiles;
+use super::listing::{Names, NetworkMounts};
 use super::places::records_directory;
 use super::rules::{Rule, UserRules, shipped_rules};
 use super::software::is_environment;
-use crate::tree::{IgnoreFiles, cache_directory};
+use crate::tree::{FileStatus, GIT_IGNORE, IgnoreFiles, ZG_IGNORE, cache_directory, changed_at};
 
 /// Files that mark a directory as belonging to a node or a client.
 const KEY_FILES: [&str; 3] = [
@@ -90,7 +91,7 @@ pub(crate) struct Grants {
     pub named: Vec<PathBuf>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Verdict {
     pub rule: Rule,
     /// True if the user has chosen the rule, for this path or for a directory above it.
@@ -106,7 +107,7 @@ pub(crate) struct Verdict {
 }
 
 /// The policy that the entries of a directory inherit.
-#[derive(Clone, Debug)]
+#[derive(Clone, Hash, Debug)]
 pub(crate) struct Scope {
     pub verdict: Verdict,
     /// For an environment, the verdict inherited by entries other than its usual directories.
@@ -116,7 +117,7 @@ pub(crate) struct Scope {
 }
 
 /// The rules that apply to one specific path.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Hash, Default)]
 struct PathRules {
     is_ours: bool,
     chosen: Option<Rule>,
@@ -128,6 +129,9 @@ struct PathRules {
     is_root: bool,
 }
 
+/// The verdict for a file depends only on this, on the `Scope` of its directory, and on its name. So
+/// their hashes tell whether an earlier verdict still holds.
+#[derive(Hash)]
 pub(crate) struct UploadPolicy {
     paths: BTreeMap<Vec<u8>, PathRules>,
     home: Option<PathBuf>,
@@ -135,11 +139,11 @@ pub(crate) struct UploadPolicy {
     directory: Option<PathBuf>,
     pub(crate) mounts: MountTable,
     /// The mount points of the network file systems in `mounts`.
-    network_mounts: HashSet<OsString>,
+    pub(crate) network_mounts: NetworkMounts,
     /// If set, a directory that got its mark later is no environment. A worker could have made the
     /// mark, to reveal the private files below it.
     pub(crate) environments_before: Option<WallTime>,
-    tracked: OnceLock<TrackedFiles>,
+    pub(crate) tracked: TrackedFiles,
     /// See `Grants::has_zg_ignore`.
     has_zg_ignore: bool,
 }
@@ -171,10 +175,7 @@ impl Scope {
 
 impl UploadPolicy {
     pub(crate) fn new(rules: &UserRules, grants: &Grants) -> Self {
-        let listed = read_mounts().unwrap_or_default();
-        let mounts = MountTable::new(listed.clone());
-        let points = listed.into_iter().map(|mount| mount.point);
-        let remote = points.filter(|point| mounts.is_remote_point(point));
+        let mounts = MountTable::read();
 
         let path_of = |text: &Text| text.as_path().to_owned();
         let mut policy = Self {
@@ -182,10 +183,10 @@ impl UploadPolicy {
             home: grants.home.as_ref().map(path_of),
             project: grants.project.as_ref().map(path_of),
             directory: grants.directory.as_ref().map(path_of),
-            network_mounts: remote.map(PathBuf::into_os_string).collect(),
+            network_mounts: NetworkMounts::of(&mounts),
             mounts,
             environments_before: None,
-            tracked: OnceLock::new(),
+            tracked: TrackedFiles::of(grants.project.as_ref().map(path_of)),
             has_zg_ignore: grants.has_zg_ignore,
         };
 
@@ -246,7 +247,7 @@ impl UploadPolicy {
             } else if is_remote {
                 path.canonicalize().ok()
             } else {
-                self.mounts.real_path(&path)
+                self.mounts.real_path_in(&home, inner)
             };
 
             if rule == Rule::Hide {
@@ -273,13 +274,7 @@ impl UploadPolicy {
 
     /// True if a real path is the mount point of a network file system.
     pub(crate) fn is_network_mount(&self, path: &Path) -> bool {
-        self.network_mounts.contains(path.as_os_str())
-    }
-
-    /// The files of the project that git tracks.
-    pub(crate) fn tracked(&self) -> &TrackedFiles {
-        let list = || self.project.as_deref().map(TrackedFiles::of);
-        self.tracked.get_or_init(|| list().unwrap_or_default())
+        self.network_mounts.contains(path)
     }
 
     /// The paths that a rule hides completely, whether or not they exist.
@@ -317,7 +312,7 @@ impl UploadPolicy {
         let has_old_marks = |time| {
             let marks = ENVIRONMENT_MARKS.iter().map(|mark| path.join(mark));
             let found = marks.flat_map(|mark| mark.symlink_metadata());
-            let newest = found.map(|mark| changed_at(&mark)).max();
+            let newest = found.map(|mark| changed_at(&Stamp::of(&mark))).max();
             newest.is_some_and(|newest| newest < time)
         };
         is_environment(path)
@@ -326,8 +321,14 @@ impl UploadPolicy {
     }
 
     /// Determines the policy for an entry. `kind` is the type of the entry itself, and `above` is
-    /// the scope of its directory.
-    pub(crate) fn policy(&self, above: &Scope, path: &Path, kind: FileType) -> Verdict {
+    /// the scope of its directory. If the `names` in a directory are known, fewer are looked up.
+    pub(crate) fn policy(
+        &self,
+        above: &Scope,
+        path: &Path,
+        kind: FileType,
+        names: Option<&Names>,
+    ) -> Verdict {
         let is_usual = |name: &OsStr| is_part_of_venv(name) || name == "ssl";
         let mut inherited = above
             .beside_environment
@@ -345,7 +346,10 @@ impl UploadPolicy {
 
         // An environment has thousands of directories, so they are not examined.
         let is_examined = is_directory && !inherited.is_software && !self.is_network_mount(path);
-        let has_keys = is_examined && KEY_FILES.iter().any(|name| path.join(name).exists());
+        let has_keys = is_examined
+            && KEY_FILES
+                .iter()
+                .any(|name| may_have(names, name) && path.join(name).exists());
         if inherited.is_ours || own.is_ours || has_keys || has_own_name(path) {
             return Verdict {
                 rule: Rule::Hide,
@@ -354,7 +358,9 @@ impl UploadPolicy {
             };
         }
 
-        let is_environment = own.is_environment || is_examined && self.is_environment(path);
+        let may_be_marked =
+            is_examined && ENVIRONMENT_MARKS.iter().any(|mark| may_have(names, mark));
+        let is_environment = own.is_environment || may_be_marked && self.is_environment(path);
         let is_software = own.is_software || is_environment;
         let verdict = Verdict {
             is_in_environment: inherited.is_in_environment || is_environment,
@@ -373,7 +379,7 @@ impl UploadPolicy {
             && !verdict.is_in_environment
             && (!verdict.is_software || is_dot_file)
             && looks_private(path)
-            && !self.tracked().contains(path);
+            && !self.tracked.contains(path);
         // Searching the history would be slow, and would miss a file that was only ever staged.
         let is_private_history = is_directory
             && !verdict.is_software
@@ -415,8 +421,9 @@ impl UploadPolicy {
         &self,
         above: &Scope,
         path: &Path,
-        metadata: &Metadata,
+        mode: u32,
         verdict: Verdict,
+        names: Option<&Names>,
     ) -> Result<Scope, ClientError> {
         // Anything may lie beside the files that mark an environment, and a result may have put
         // them there.
@@ -440,16 +447,18 @@ impl UploadPolicy {
         };
 
         let is_project = self.project.as_deref() == Some(path);
-        if is_public(metadata.mode()) && !is_project {
+        if is_public(mode) && !is_project {
             return Ok(scope);
         }
 
-        scope.hidden = scope.hidden.with_zg_ignore(path)?;
+        if may_have(names, ZG_IGNORE) {
+            scope.hidden = scope.hidden.with_zg_ignore(path)?;
+        }
         if is_project {
             scope.ignored = IgnoreFiles::of_repository(path);
         }
-        let is_in_project = self.project.iter().any(|project| path.starts_with(project));
-        if is_in_project && (is_project || !verdict.is_software) {
+        let is_in_project = || self.project.iter().any(|project| path.starts_with(project));
+        if may_have(names, GIT_IGNORE) && is_in_project() && (is_project || !verdict.is_software) {
             scope.ignored = scope.ignored.with_git_ignore(path);
         }
         Ok(scope)
@@ -470,10 +479,11 @@ pub(crate) fn is_public(mode: u32) -> bool {
     mode & 0o1002 == 0o1002
 }
 
-/// The time of an entry's last change.
-pub(crate) fn changed_at(metadata: &Metadata) -> WallTime {
-    let microseconds = metadata.ctime() * 1_000_000 + metadata.ctime_nsec() / 1_000;
-    WallTime(microseconds.max(0) as u64)
+/// False if a directory certainly has nothing at this relative path.
+fn may_have(names: Option<&Names>, path: &str) -> bool {
+    let name = path.split('/').next().unwrap_or(path).as_bytes();
+    // Some file systems ignore the case of names.
+    names.is_none_or(|names| names.iter().any(|known| known.eq_ignore_ascii_case(name)))
 }
 
 fn own_directories() -> impl Iterator<Item = PathBuf> {
@@ -495,9 +505,9 @@ fn has_own_name(path: &Path) -> bool {
 
 /// True for an invitation or a backup under any name. This has to read the file, so it is checked
 /// only just before its content is sent.
-pub(crate) fn is_own_secret(path: &Path, metadata: &Metadata) -> bool {
+pub(crate) fn is_own_secret(path: &Path, status: FileStatus) -> bool {
     // Ziggurat creates these files readable by their owner only.
-    if !metadata.is_file() || metadata.mode() & 0o177 != 0 {
+    if !status.is_file() || status.mode & 0o177 != 0 {
         return false;
     }
 

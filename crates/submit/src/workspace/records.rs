@@ -61,7 +61,7 @@ fn random_id(directory: &Path) -> io::Result<Vec<u8>> {
     fs::read(path)
 }
 
-fn short(hash: Hash) -> String {
+pub(super) fn short(hash: Hash) -> String {
     wire::hex(&hash.0[..16])
 }
 
@@ -73,27 +73,30 @@ fn to_json(record: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(record).expect("a record is plain data")
 }
 
-fn load<T: DeserializeOwned>(name: &str) -> Option<T> {
+pub(super) fn load<T: DeserializeOwned>(name: &str) -> Option<T> {
     read(&records_directory()?.join(name))
 }
 
-fn save(name: &str, record: &impl Serialize) -> Result<(), Failure> {
+pub(super) fn save(name: &str, record: &impl Serialize) -> Result<(), Failure> {
     let Some(directory) = records_directory() else {
         return Err(Failure::usage("zg has no directory for this job's records")
             .hint("Set HOME to a directory that you can write"));
     };
 
     let path = directory.join(name);
-    let saved = NamedTempFile::new_in(directory).and_then(|mut new| {
-        new.write_all(&to_json(record))?;
-        new.persist(&path)?;
-        Ok(())
-    });
+    let created = fs::create_dir_all(path.parent().unwrap_or(&directory));
+    let saved = created
+        .and_then(|()| NamedTempFile::new_in(directory))
+        .and_then(|mut new| {
+            new.write_all(&to_json(record))?;
+            new.persist(&path)?;
+            Ok(())
+        });
     saved.map_err(|error| Failure::unwritable(&path, &error))
 }
 
 /// Deletes a record that is no longer needed. A record that remains does no harm.
-fn remove(name: &str) {
+pub(super) fn remove(name: &str) {
     if let Some(directory) = records_directory() {
         let _ = fs::remove_file(directory.join(name));
     }
@@ -129,6 +132,12 @@ pub(crate) struct WorkspaceRecord {
     pub roots: Vec<Text>,
     /// The name of the job's hints.
     pub hints: String,
+    /// True if the large files of environments may be uploaded in ranges.
+    #[serde(default)]
+    pub starts_early: bool,
+    /// The environments that the job may have as listings. The limit of uploads does not apply to them.
+    #[serde(default)]
+    pub early_environments: Vec<Text>,
 }
 
 impl WorkspaceRecord {
@@ -207,6 +216,14 @@ impl Hints {
 
     /// Merges these hints into the saved hints. A failure only causes extra file requests later.
     pub(crate) fn add_to(self, name: &str) {
+        if self.listed.is_empty()
+            && self.looked_up.is_empty()
+            && self.files.is_empty()
+            && self.environments.is_empty()
+        {
+            return;
+        }
+
         let mut all = Self::load(name);
         all.extend(self);
         if let Some(cache) = cache_directory() {

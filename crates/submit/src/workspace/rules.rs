@@ -17,7 +17,7 @@ use wire::path::as_path;
 const COPIES: &str = "--copy";
 
 /// How a workspace file is handled when a program uses it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Rule {
     Send,
     Ask,
@@ -29,7 +29,7 @@ pub enum Rule {
 }
 
 impl Rule {
-    const ALL: [Self; 5] = [
+    pub(super) const ALL: [Self; 5] = [
         Self::Send,
         Self::Ask,
         Self::Hide,

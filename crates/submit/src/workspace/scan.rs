@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, Metadata};
+use std::fs;
 use std::io::ErrorKind;
 use std::ops::Index;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -18,15 +18,17 @@ use client::report::Failure;
 use content::tree::{DEPTH_MAX, EntryState};
 use content::workspace::ENVIRONMENT_MARKS;
 use node::path_walk::{PathWalk, Step};
-use rustix::fs::FileType;
+use wire::Hash;
 use wire::limit::NAME_SIZE_MAX;
 
 use super::git;
+use super::index::{self, DIRECTORIES_PER_THREAD_MIN, ScanIndex};
+use super::listing::{ENTRIES_PER_THREAD_MIN, Names};
 use super::parallel;
 use super::policy::{Scope, UploadPolicy, Verdict, is_own_secret};
 use super::rules::Rule;
 use super::software::is_apart_from_environment;
-use crate::tree::FileSet;
+use crate::tree::{FileSet, FileStatus};
 
 /// The file that marks its directory as a cache.
 pub(crate) const CACHE_TAG: &str = "CACHEDIR.TAG";
@@ -35,12 +37,10 @@ pub(crate) const CACHE_TAG: &str = "CACHEDIR.TAG";
 pub(crate) const SMALL_SIZE_MAX: u64 = 1 << 20;
 /// Maximum number of directories that are read ahead together.
 const BATCH_MAX: usize = 256;
-/// Minimum number of directories, and of one directory's entries, for which a thread is worthwhile.
-const DIRECTORIES_PER_THREAD_MIN: usize = 4;
-const ENTRIES_PER_THREAD_MIN: usize = 256;
+
 const ROOT: EntryId = EntryId(0);
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct EntryId(usize);
 
 /// Reading ahead stops after this many entries, or after files of this total size in bytes.
@@ -59,13 +59,16 @@ impl ReadLimit {
 
 pub(crate) struct LocalEntry {
     pub path: PathBuf,
-    pub metadata: Metadata,
+    name_length: u32,
+    pub metadata: FileStatus,
     pub verdict: Verdict,
     pub parent: EntryId,
     /// True if the entry appears not to exist to programs.
     pub is_hidden: bool,
     /// True if the entry is included in a layer.
     pub is_shown: bool,
+    /// True for a file that git tracks, once the project has been divided into parts.
+    pub is_tracked: bool,
     /// True if the file is stored, or the directory is listed.
     pub is_present: bool,
     /// True if the file differs from what the job should see.
@@ -78,16 +81,20 @@ pub(crate) struct LocalEntry {
     /// The layer of this entry and its descendants, unless an earlier layer includes them.
     layer: Option<usize>,
     scope: OnceLock<Box<Scope>>,
-    children: BTreeMap<OsString, EntryId>,
+    /// The known entries of a directory, sorted by name.
+    children: Vec<EntryId>,
     has_all_children: bool,
-    /// The names that were looked up in this directory, and do not exist.
-    absent: Vec<OsString>,
 }
 
 pub(crate) struct Scan<'a> {
     pub policy: &'a UploadPolicy,
     /// All scanned entries. Each entry comes after its parent directory.
     entries: Vec<LocalEntry>,
+    /// The names that were looked up in each directory, and do not exist.
+    absent: BTreeMap<EntryId, Vec<OsString>>,
+    pub index: ScanIndex,
+    /// See `ScanIndex::context_of`.
+    context: Option<Hash>,
     /// The error from reading a `.zgignore` file. Nothing in that file's directory is uploaded.
     pub error: OnceLock<ClientError>,
     /// For a layer that stores only small files, the earlier layer that stores its large files.
@@ -103,32 +110,38 @@ impl Index<EntryId> for Scan<'_> {
 }
 
 impl LocalEntry {
+    /// `name_length` is the length of the path's last name.
     fn new(
         policy: &UploadPolicy,
         parent: EntryId,
-        above: &Scope,
         path: PathBuf,
-        metadata: Metadata,
+        name_length: usize,
+        metadata: FileStatus,
+        verdict: Verdict,
     ) -> Self {
-        let kind = FileType::from_raw_mode(metadata.mode());
-        let verdict = policy.policy(above, &path, kind);
         Self {
-            is_hidden: policy.is_hidden(&path, kind, verdict),
-            is_private: verdict.rule == Rule::Ask && !policy.may_list(&path),
-            is_unvisited: policy.is_network_mount(&path),
+            is_hidden: policy.is_hidden(&path, metadata.kind(), verdict),
+            is_private: metadata.is_dir() && verdict.rule == Rule::Ask && !policy.may_list(&path),
+            is_unvisited: metadata.is_dir() && policy.is_network_mount(&path),
             path,
+            name_length: name_length as u32,
             metadata,
             verdict,
             parent,
             is_shown: false,
+            is_tracked: false,
             is_present: false,
             has_changed: false,
             layer: None,
             scope: OnceLock::new(),
-            children: BTreeMap::new(),
+            children: Vec::new(),
             has_all_children: false,
-            absent: Vec::new(),
         }
+    }
+
+    fn name(&self) -> &[u8] {
+        let path = self.path.as_os_str().as_bytes();
+        &path[path.len() - self.name_length as usize..]
     }
 
     /// True for a directory that may be listed without consent.
@@ -159,40 +172,77 @@ impl LocalEntry {
 
 impl<'a> Scan<'a> {
     pub(crate) fn new(policy: &'a UploadPolicy) -> Result<Self, Failure> {
+        Self::with_index(policy, ScanIndex::default())
+    }
+
+    pub(crate) fn with_index(policy: &'a UploadPolicy, index: ScanIndex) -> Result<Self, Failure> {
         let root = Path::new("/");
         let metadata = root.metadata().map_err(|error| Failure::io(root, &error))?;
+        let status = FileStatus::of(&metadata);
 
-        let mut root = LocalEntry::new(policy, ROOT, &Scope::outermost(), root.into(), metadata);
+        let verdict = policy.policy(&Scope::outermost(), root, status.kind(), None);
+        let mut root = LocalEntry::new(policy, ROOT, root.into(), 0, status, verdict);
         root.is_shown = true;
+
         Ok(Self {
             policy,
+            context: index.context_of(policy),
+            index,
             entries: vec![root],
+            absent: BTreeMap::new(),
             error: OnceLock::new(),
             large_layers: BTreeMap::new(),
         })
     }
 
-    fn add(&mut self, name: OsString, entry: LocalEntry) -> EntryId {
-        let id = EntryId(self.entries.len());
-        self.entries[entry.parent.0].children.insert(name, id);
-        self.entries.push(entry);
-        id
+    /// Builds the entry for a name in a directory with this scope. `known` is a verdict that still
+    /// holds if the entry is a file.
+    fn entry(
+        &self,
+        directory: EntryId,
+        scope: &Scope,
+        name: &[u8],
+        status: FileStatus,
+        known: Option<Verdict>,
+    ) -> LocalEntry {
+        let above = self[directory].path.as_os_str().as_bytes();
+        let above = above.strip_suffix(b"/").unwrap_or(above);
+        let path = PathBuf::from(OsString::from_vec([above, b"/", name].concat()));
+
+        let verdict = known.filter(|_| status.is_file()).unwrap_or_else(|| {
+            let names = status
+                .is_dir()
+                .then(|| self.index.names(&path, &status.stamp));
+            self.policy
+                .policy(scope, &path, status.kind(), names.flatten())
+        });
+        LocalEntry::new(self.policy, directory, path, name.len(), status, verdict)
+    }
+
+    /// The position of a name among the known entries of a directory, or where it belongs.
+    fn search(&self, directory: EntryId, name: &[u8]) -> Result<usize, usize> {
+        let children = &self[directory].children;
+        children.binary_search_by(|child| self[*child].name().cmp(name))
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = EntryId> + use<> {
         (0..self.entries.len()).map(EntryId)
     }
 
-    fn scope(&self, directory: EntryId) -> &Scope {
+    fn scope(&self, directory: EntryId, names: Option<&Names>) -> &Scope {
         let entry = &self[directory];
         entry.scope.get_or_init(|| {
             let above = match directory {
                 ROOT => &Scope::outermost(),
-                _ => self.scope(entry.parent),
+                _ => self.scope(entry.parent, None),
             };
-            let entered = self
-                .policy
-                .enter(above, &entry.path, &entry.metadata, entry.verdict);
+            let entered = self.policy.enter(
+                above,
+                &entry.path,
+                entry.metadata.mode,
+                entry.verdict,
+                names,
+            );
             Box::new(entered.unwrap_or_else(|error| {
                 self.error.get_or_init(|| error);
                 let mut scope = Scope::outermost();
@@ -218,7 +268,7 @@ impl<'a> Scan<'a> {
         if entry.is_unvisited
             && let Ok(metadata) = entry.path.join(".").metadata()
         {
-            entry.metadata = metadata;
+            entry.metadata = FileStatus::of(&metadata);
             entry.is_unvisited = false;
         }
     }
@@ -226,20 +276,27 @@ impl<'a> Scan<'a> {
     /// Finds an entry of a directory by its name.
     pub(crate) fn child(&mut self, directory: EntryId, name: &OsStr) -> Option<EntryId> {
         let entry = &self[directory];
-        if entry.has_all_children || entry.children.contains_key(name) {
-            return entry.children.get(name).copied();
-        }
+        let position = match self.search(directory, name.as_bytes()) {
+            Ok(position) => return Some(entry.children[position]),
+            Err(_) if entry.has_all_children => return None,
+            Err(position) => position,
+        };
 
         let path = (entry.metadata.is_dir() && !entry.is_hidden).then(|| entry.path.join(name))?;
-        let metadata = if self.policy.is_network_mount(&path) {
-            entry.metadata.clone()
+        let status = if self.policy.is_network_mount(&path) {
+            entry.metadata
         } else {
-            path.symlink_metadata().ok()?
+            FileStatus::of(&path.symlink_metadata().ok()?)
         };
+
         self.visit(directory);
-        let scope = self.scope(directory);
-        let child = LocalEntry::new(self.policy, directory, scope, path, metadata);
-        Some(self.add(name.into(), child))
+        let scope = self.scope(directory, None);
+        let child = self.entry(directory, scope, name.as_bytes(), status, None);
+
+        let id = EntryId(self.entries.len());
+        self.entries.push(child);
+        self.entries[directory.0].children.insert(position, id);
+        Some(id)
     }
 
     /// The entries of a directory, by name. `None` if it cannot be listed, or needs consent.
@@ -247,8 +304,7 @@ impl<'a> Scan<'a> {
         self.read_each(vec![directory]);
 
         let entry = &self[directory];
-        let children = entry.children.values().copied();
-        entry.has_all_children.then(|| children.collect())
+        entry.has_all_children.then(|| entry.children.clone())
     }
 
     /// Reads the directories that `enters` selects, from `tops` downwards and in parallel. This
@@ -270,7 +326,7 @@ impl<'a> Scan<'a> {
             batch_size = BATCH_MAX.min(batch_size + batch.len());
             self.read_each(batch.clone());
 
-            for &id in batch.iter().flat_map(|it| self[*it].children.values()) {
+            for &id in batch.iter().flat_map(|it| &self[*it].children) {
                 limit.entries = limit.entries.saturating_sub(1);
                 if is_entered(&self[id]) {
                     open.push_back(id);
@@ -291,44 +347,68 @@ impl<'a> Scan<'a> {
         let listings = parallel::map(&directories, DIRECTORIES_PER_THREAD_MIN, |directory| {
             self.read(*directory)
         });
+        self.entries
+            .reserve(listings.iter().flatten().map(Vec::len).sum());
         for (directory, listing) in directories.into_iter().zip(listings) {
-            self.entries[directory.0].has_all_children = listing.is_some();
-            for (name, entry) in listing.into_iter().flatten() {
-                self.add(name, entry);
+            if let Some(entries) = listing {
+                self.add_all(directory, entries);
             }
         }
     }
 
-    /// Reads the entries of a directory that are not known yet. `None` if it cannot be listed.
-    fn read(&self, directory: EntryId) -> Option<Vec<(OsString, LocalEntry)>> {
-        let parent = &self[directory];
-        let found: Vec<fs::DirEntry> = fs::read_dir(&parent.path)
-            .and_then(Iterator::collect)
-            .ok()?;
-        let scope = self.scope(directory);
+    /// Completes a directory. The entries that it has already are kept.
+    fn add_all(&mut self, directory: EntryId, mut entries: Vec<LocalEntry>) {
+        let has_known = !self[directory].children.is_empty();
+        if has_known {
+            entries.retain(|entry| self.search(directory, entry.name()).is_err());
+        }
 
-        let results = parallel::map(&found, ENTRIES_PER_THREAD_MIN, |found| {
-            let path = found.path();
-            let metadata = if self.policy.is_network_mount(&path) {
-                parent.metadata.clone()
-            } else {
-                found.metadata().map_err(|error| error.kind())?
-            };
-            let entry = LocalEntry::new(self.policy, directory, scope, path, metadata);
-            Ok((found.file_name(), entry))
+        let mut children = std::mem::take(&mut self.entries[directory.0].children);
+        children.extend((self.entries.len()..).take(entries.len()).map(EntryId));
+        self.entries.append(&mut entries);
+        if has_known {
+            children.sort_by_key(|child| self[*child].name());
+        }
+
+        let entry = &mut self.entries[directory.0];
+        entry.children = children;
+        entry.has_all_children = true;
+    }
+
+    /// Reads the entries of a directory, sorted by name. `None` if it cannot be listed.
+    fn read(&self, directory: EntryId) -> Option<Vec<LocalEntry>> {
+        let LocalEntry { path, metadata, .. } = &self[directory];
+        let listing = self
+            .index
+            .list(path, &metadata.stamp, &self.policy.network_mounts)?;
+
+        let scope = self.scope(directory, Some(&listing.names));
+        let context = self
+            .context
+            .map(|shared| index::hash_of(&(shared.0, scope)));
+        let known = context.and_then(|context| self.index.verdicts(path, &listing, context));
+
+        let found = Vec::from_iter(listing.names.iter().zip(&listing.statuses).enumerate());
+        let entries = parallel::map(&found, ENTRIES_PER_THREAD_MIN, |&(at, (name, status))| {
+            let verdict = known.and_then(|codes| index::decode(*codes.get(at)?));
+            Some(self.entry(directory, scope, name, (*status)?, verdict))
         });
 
-        let mut entries = Vec::with_capacity(results.len());
-        for result in results {
-            match result {
-                Ok((name, _)) if parent.children.contains_key(&name) => {}
-                Ok(new) => entries.push(new),
-                Err(ErrorKind::PermissionDenied) => return None,
-                // The entry was deleted in the meantime.
-                Err(_) => {}
-            }
+        if let Some(context) = context.filter(|_| known.is_none()) {
+            let files = entries
+                .iter()
+                .map(|entry| entry.as_ref().filter(|entry| entry.metadata.is_file()));
+            self.index.insert(
+                path,
+                listing,
+                context,
+                files.map(|file| Some(file?.verdict)),
+            );
         }
-        Some(entries)
+
+        let mut existing = Vec::with_capacity(entries.len());
+        existing.extend(entries.into_iter().flatten());
+        Some(existing)
     }
 
     /// Finds a real path. Also returns `None` for a path below a hidden directory.
@@ -396,7 +476,7 @@ impl<'a> Scan<'a> {
             self.show(child);
         } else if is_absent(path) {
             self.show(directory);
-            self.entries[directory.0].absent.push(name.into());
+            self.absent.entry(directory).or_default().push(name.into());
         } else {
             return false;
         }
@@ -417,6 +497,10 @@ impl<'a> Scan<'a> {
     /// Keeps an entry and everything below it out of the workspace.
     pub(crate) fn leave_out(&mut self, id: EntryId) {
         self.entries[id.0].is_hidden = true;
+    }
+
+    pub(crate) fn mark_tracked(&mut self, file: EntryId) {
+        self.entries[file.0].is_tracked = true;
     }
 
     pub(crate) fn mark_changed(&mut self, file: EntryId) {
@@ -470,19 +554,45 @@ impl<'a> Scan<'a> {
         let mut layers = Vec::with_capacity(self.entries.len());
         for entry in &self.entries {
             let above = layers.get(entry.parent.0).copied().unwrap_or(count - 1);
-            let layer = entry.layer.map_or(above, |own| own.min(above));
-            layers.push(layer);
+            layers.push(entry.layer.map_or(above, |own| own.min(above)));
+        }
 
-            if !entry.is_shown {
-                continue;
-            }
-            if entry.can_be_listed() && !entry.is_present && is_outside(&entry.path) {
-                sets[layer].put_unknown(&entry.path, true, EntryState::Present);
+        let is_plain = |id: EntryId| self[id].metadata.is_file() && !self[id].is_hidden;
+        let place = |id: EntryId| (self[id].parent, layers[id.0]);
+        let shown = Vec::from_iter(self.ids().filter(|id| self[*id].is_shown));
+        for run in shown.chunk_by(|&first, &second| {
+            is_plain(first) && is_plain(second) && place(first) == place(second)
+        }) {
+            let entry = &self[run[0]];
+            let set = &mut sets[layers[run[0].0]];
+            if is_plain(run[0]) {
+                self.put_files(run, set)?;
+            } else if entry.can_be_listed() && !entry.is_present && is_outside(&entry.path) {
+                set.put_unknown(&entry.path, true, EntryState::Present);
             } else {
-                entry.put_into(&mut sets[layer])?;
+                entry.put_into(set, self.absent.get(&run[0]).map_or(&[], Vec::as_slice));
             }
         }
         Ok(sets)
+    }
+
+    /// Adds regular files of one directory to a layer.
+    fn put_files(&self, ids: &[EntryId], set: &mut FileSet) -> Result<(), Failure> {
+        let files = ids.iter().map(|id| &self[*id]);
+        let described = files
+            .clone()
+            .map(|file| (file.name(), &*file.path, file.metadata, file.state()));
+        set.put_files(&self[self[ids[0]].parent].path, described);
+
+        for file in files.filter(|file| file.is_present && git::is_configuration(&file.path)) {
+            let text = fs::read(&file.path).unwrap_or_default();
+            let clean = git::without_credentials(&text);
+            if clean != text {
+                let replaced = set.replace_content(&file.path, &clean);
+                replaced.map_err(|error| Failure::io(&file.path, &error))?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -498,7 +608,7 @@ fn is_absent(path: &Path) -> bool {
 impl LocalEntry {
     /// True for an invitation or a backup under any name.
     pub(crate) fn is_own_secret(&self) -> bool {
-        is_own_secret(&self.path, &self.metadata)
+        is_own_secret(&self.path, self.metadata)
     }
 
     /// True for a directory that `Scan::store_all` enters.
@@ -506,39 +616,34 @@ impl LocalEntry {
         self.verdict.rule != Rule::Ask && !is_apart_from_environment(&self.path)
     }
 
-    fn put_into(&self, set: &mut FileSet) -> Result<(), Failure> {
+    fn state(&self) -> EntryState {
         let is_empty = self.metadata.is_file() && self.metadata.len() == 0;
         let is_mount_point = self.metadata.is_dir() && self.verdict.rule == Rule::Shared;
-        let state = match () {
+        match () {
             () if self.is_hidden => EntryState::Hidden,
             () if self.has_changed => EntryState::Changed,
             () if self.is_present || is_empty || is_mount_point => EntryState::Present,
             () => EntryState::Pending,
-        };
+        }
+    }
+
+    /// `absent` are the names that were looked up in a directory, and do not exist.
+    fn put_into(&self, set: &mut FileSet, absent: &[OsString]) {
+        let state = self.state();
         if self.is_unvisited && !self.is_hidden {
             set.put_unknown(&self.path, true, state);
         } else {
-            set.put(&self.path, &self.metadata, state);
+            set.put(&self.path, self.metadata, state);
         }
 
         // A worker looks for these marks above each result, when this computer may be off.
-        let is_entered = !self.children.is_empty() || !self.absent.is_empty();
+        let is_entered = !self.children.is_empty() || !absent.is_empty();
         let has_marks = is_entered && self.needs_consent_to_list();
         let marks = ENVIRONMENT_MARKS.iter().map(OsStr::new);
         let marks = marks.filter(|it| has_marks && is_absent(&self.path.join(it)));
-        for name in marks.chain(self.absent.iter().map(OsString::as_os_str)) {
+        for name in marks.chain(absent.iter().map(OsString::as_os_str)) {
             set.put_unknown(&self.path.join(name), false, EntryState::Absent);
         }
-
-        if self.is_present && self.metadata.is_file() && git::is_configuration(&self.path) {
-            let text = fs::read(&self.path).unwrap_or_default();
-            let clean = git::without_credentials(&text);
-            if clean != text {
-                set.replace_content(&self.path, &clean)
-                    .map_err(|error| Failure::io(&self.path, &error))?;
-            }
-        }
-        Ok(())
     }
 }
 

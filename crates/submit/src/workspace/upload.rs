@@ -1,30 +1,33 @@
-//! Serves the file requests of one job.
+//! Assembles the upload that answers the file requests of a job.
 //!
 //! A worker may be malicious, and so may the cluster. A request therefore only selects a path.
 //! Whether that path is listed or uploaded is decided by the user's rules and this computer's
 //! record of the job.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
+use std::ffi::OsStr;
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use client::Connection;
 use client::report::Failure;
-use client::{Connection, Trust};
-use content::Stamp;
+use client::request::Text;
+use content::ranges;
 use content::tree::EntryState;
 use content::workspace::{Found, NodeContent, Workspace};
-use wire::workspace::{FileRequest, JobWorkspace, WorkspaceUpload};
+use wire::workspace::{FileRequest, JobWorkspace};
 use wire::{EntryKind, JobId};
 
 use super::git;
 use super::other_host::OtherHost;
 use super::parts::size_of_file;
-use super::policy::{UploadPolicy, changed_at};
+use super::read_ahead::range_for;
 use super::records::{Decisions, Hints, Wait, WaitCause, WorkspaceRecord};
-use super::rules::{Rule, UserRules};
-use super::scan::{EntryId, Scan};
+use super::rules::Rule;
+use super::scan::{EntryId, SMALL_SIZE_MAX, Scan};
 use super::software::is_apart_from_environment;
-use crate::tree::{FileSet, HashIndex, LocalTree, put_tree};
+use crate::tree::{FileSet, FileStamp, FileStatus, HashIndex, changed_at};
 
 /// Once a job has received this many bytes of uploads, it needs consent even for files that are
 /// sent by default.
@@ -36,6 +39,8 @@ const BUDGET_MIN: UploadBudget = UploadBudget {
     entries: 1_000,
 };
 const DOUBLINGS_MAX: u32 = 6;
+/// The same in a listed environment, whose other files follow in the background anyway.
+const LISTED_DOUBLINGS_MAX: u32 = 2;
 
 /// The bytes and entries that an upload may still include.
 #[derive(Clone, Copy)]
@@ -44,135 +49,68 @@ struct UploadBudget {
     entries: usize,
 }
 
-pub(super) struct ServedJob {
-    job: JobId,
-    number: u64,
-    spec: JobWorkspace,
-    /// This computer's record of the job, or `None` if the record is lost.
-    record: Option<WorkspaceRecord>,
+/// What an upload depends on of its job.
+pub(super) struct JobState {
+    pub job: JobId,
+    pub number: u64,
+    pub spec: JobWorkspace,
     /// Set if another login node has submitted the job.
-    other_host: Option<OtherHost>,
-    workspace: Workspace,
-    /// The number of uploads in `workspace`, and their total size in bytes.
-    uploads: u32,
-    uploaded_bytes: u64,
-    /// The software environments that the job uses, and that have not been uploaded completely.
-    environments: BTreeSet<PathBuf>,
+    pub other_host: Option<OtherHost>,
+    pub workspace: Workspace,
+    /// The number of its uploads that have whole files.
+    pub whole_uploads: u32,
+    /// The bytes of its uploads that count towards the limit.
+    pub uploaded_bytes: u64,
 }
 
 /// An upload that is being assembled.
-struct Upload<'a> {
-    job: &'a ServedJob,
+pub(super) struct Upload<'a> {
+    job: &'a JobState,
     record: &'a WorkspaceRecord,
     decisions: &'a Decisions,
     scan: Scan<'a>,
     budget: UploadBudget,
     bytes: u64,
-    settled: Vec<Vec<u8>>,
+    pub settled: Vec<Vec<u8>>,
     /// The entries that are refused to the job. The flag is true for a directory.
     refused: Vec<(PathBuf, bool, EntryState)>,
-    waits: Vec<Wait>,
-    hints: Hints,
+    pub waits: Vec<Wait>,
+    pub hints: Hints,
+    /// The files and ranges of each environment.
+    pub software: BTreeMap<PathBuf, Vec<UploadedPart>>,
+    /// True if there is a file outside these environments, or a whole file that is not small.
+    pub has_other_files: bool,
+    pub has_large_file: bool,
 }
 
-impl ServedJob {
-    /// Loads the state of a job. Returns `None` if the job has no workspace.
-    pub(super) fn load(connection: &mut Connection, job: JobId) -> Result<Option<Self>, Failure> {
-        let found = connection.job_by_id(job)?;
-        let draft = connection.definition(&found)?;
-        let Some(spec) = draft.spec.project.workspace.clone() else {
-            return Ok(None);
-        };
+/// A file of an environment, or a range of it.
+pub(super) struct UploadedPart {
+    path: PathBuf,
+    status: FileStatus,
+    range: Option<Range<u64>>,
+}
 
-        Ok(Some(Self {
-            job,
-            number: found.number,
-            record: WorkspaceRecord::load(spec.origin.grants),
-            other_host: OtherHost::of(&spec.origin),
-            spec,
-            workspace: connection.workspace_of(&draft)?,
-            uploads: 0,
-            uploaded_bytes: 0,
-            environments: BTreeSet::new(),
-        }))
-    }
-
-    pub(super) fn has_more_to_send(&self) -> bool {
-        !self.environments.is_empty()
-    }
-
-    /// Serves the pending file requests, or else uploads more of a software environment. Returns
-    /// the requests that are waiting for the user's consent.
-    pub(super) fn serve(&mut self, connection: &mut Connection) -> Result<Vec<Wait>, Failure> {
-        let mut news = connection.workspace_update(self.job, self.uploads)?;
-        let other_host = self.other_host.as_mut();
-        let elsewhere = other_host.and_then(|host| host.select(&mut news, self.number));
-        for file in news.layers {
-            let layer = connection.layer(file)?;
-            self.uploaded_bytes += layer.parts_length();
-            self.uploads += 1;
-            self.workspace.push(layer);
-        }
-
-        let decisions = Decisions::load(self.job);
-        let rules = decisions.added_to(UserRules::of_cluster(&connection.cluster().dir)?);
-        let record = self.record.clone().unwrap_or_default();
-        let policy = UploadPolicy::new(&rules, &record.grants);
-
-        let mut upload = Upload::new(self, &record, &decisions, Scan::new(&policy)?);
-        for file_request in &news.open {
-            upload.add_file_request(&file_request.path);
-        }
-        let continued = self
-            .environments
-            .first()
-            .filter(|_| upload.settled.is_empty());
-        let completed = continued.filter(|it| !upload.add_rest_of(it)).cloned();
-
-        let (set, has_news) = upload.to_layer()?;
-        let Upload {
-            settled,
-            mut waits,
-            hints,
-            ..
-        } = upload;
-        self.environments
-            .retain(|it| Some(it) != completed.as_ref());
-        let used = hints.environments.iter().map(|it| it.as_path().to_owned());
-        self.environments.extend(used);
-
-        if has_news || !settled.is_empty() {
-            // The job may end, and the next one begin, as soon as the upload is recorded.
-            hints.add_to(&record.hints);
-            let layer = has_news.then(|| self.store(connection, set)).transpose()?;
-            let paths = settled;
-            connection.extend_workspace(self.job, &WorkspaceUpload { layer, paths })?;
-        }
-
-        waits.extend(elsewhere.map(|cause| Wait {
-            job: self.job.to_string(),
-            number: self.number,
-            cause,
-        }));
-        Ok(waits)
-    }
-
-    fn store(&self, connection: &mut Connection, set: FileSet) -> Result<wire::FileId, Failure> {
-        let project_dir = self.spec.project_dir().unwrap_or(Path::new("/"));
-        let mut tree = LocalTree::read(project_dir, set, &mut HashIndex::of_sent(project_dir))?;
-        put_tree(connection, &mut tree, Trust::Known)?;
-        Ok(tree.staged().file)
+impl UploadedPart {
+    pub(super) fn request(&self) -> FileRequest<'_> {
+        let path = &self.path;
+        self.range
+            .as_ref()
+            .map_or(FileRequest::Content(path), |range| FileRequest::Range {
+                path,
+                offset: range.start,
+                length: (range.end - range.start) as u32,
+            })
     }
 }
 
 impl<'a> Upload<'a> {
-    fn new(
-        job: &'a ServedJob,
+    pub(super) fn new(
+        job: &'a JobState,
         record: &'a WorkspaceRecord,
         decisions: &'a Decisions,
         scan: Scan<'a>,
     ) -> Self {
-        let doublings = job.uploads.min(DOUBLINGS_MAX);
+        let doublings = job.whole_uploads.min(DOUBLINGS_MAX);
         Self {
             job,
             record,
@@ -187,6 +125,9 @@ impl<'a> Upload<'a> {
             refused: Vec::new(),
             waits: Vec::new(),
             hints: Hints::default(),
+            software: BTreeMap::new(),
+            has_other_files: false,
+            has_large_file: false,
         }
     }
 
@@ -196,12 +137,15 @@ impl<'a> Upload<'a> {
             && self.job.other_host.iter().all(|host| host.shares(path))
     }
 
-    fn add_file_request(&mut self, file_request: &[u8]) {
+    pub(super) fn add_file_request(&mut self, connection: &mut Connection, file_request: &[u8]) {
         let workspace = &self.job.workspace;
         match FileRequest::decode(file_request) {
-            Some(FileRequest::Content(path)) => {
+            Some(FileRequest::Lookup(path)) => self.add_lookup(path),
+            Some(request) => {
+                let path = request.path();
                 let node = workspace.find(path).node();
                 if let Some(node) = node.filter(|it| workspace.content(it) == NodeContent::Pending)
+                    && !self.add_range(connection, request)
                 {
                     let is_directory = workspace.entry(node.first).kind() == EntryKind::Directory;
                     match self.add_entry(path, is_directory) {
@@ -211,10 +155,103 @@ impl<'a> Upload<'a> {
                     }
                 }
             }
-            Some(FileRequest::Lookup(path)) => self.add_lookup(path),
             None => {}
         }
         self.settled.push(file_request.to_vec());
+    }
+
+    /// Answers a request with a range, if it is for a large file of an environment. Returns false if
+    /// the file is to be handled whole.
+    fn add_range(&mut self, connection: &mut Connection, request: FileRequest<'_>) -> bool {
+        let path = request.path();
+        let Some(id) = self.find(path).filter(|id| self.may_send_ranges(*id)) else {
+            return false;
+        };
+        let Some(root) = self.environment_of(id) else {
+            return false;
+        };
+        let status = self.scan[id].metadata;
+
+        let stored = self.job.workspace.ranges_of(path).into_iter();
+        let mut uploaded = Vec::from_iter(stored.map(|range| range.bytes));
+        let wanted = match request {
+            FileRequest::Range { offset, length, .. } => {
+                offset..status.len().min(offset.saturating_add(length.into()))
+            }
+            // A worker of an earlier release ignores ranges, and repeats its request.
+            _ if !uploaded.is_empty() || is_stored(connection, &root, status) => return false,
+            _ => 0..1,
+        };
+
+        let own = self
+            .software
+            .values()
+            .flatten()
+            .filter(|part| part.path == path);
+        uploaded.extend(own.filter_map(|part| part.range.clone()));
+        if wanted.is_empty()
+            || uploaded
+                .iter()
+                .any(|range| range.start <= wanted.start && wanted.end <= range.end)
+        {
+            return true;
+        }
+
+        let range = range_for(wanted, &uploaded, status.len());
+        if !self.count(id, range.end - range.start) {
+            return false;
+        }
+        if !self.is_listed(path) {
+            self.hints.environments.insert((&root).into());
+        }
+        let part = UploadedPart {
+            path: path.to_owned(),
+            status,
+            range: Some(range),
+        };
+        self.software.entry(root).or_default().push(part);
+        true
+    }
+
+    fn may_send_ranges(&self, file: EntryId) -> bool {
+        let entry = &self.scan[file];
+        self.record.starts_early
+            && entry.can_be_sent()
+            && entry.metadata.len() > ranges::WHOLE_SIZE_MAX
+            && !entry.is_own_secret()
+            && !self.has_changed(file)
+    }
+
+    /// True for a path in one of the `WorkspaceRecord::early_environments`.
+    fn is_listed(&self, path: &Path) -> bool {
+        let mut roots = self.record.early_environments.iter();
+        roots.any(|root| path.starts_with(root.as_path()))
+    }
+
+    /// The real path of the environment to which an entry belongs.
+    fn environment_of(&self, id: EntryId) -> Option<PathBuf> {
+        let path = &self.scan[id].path;
+        let mut listed = self.record.early_environments.iter().map(Text::as_path);
+        let root = listed.find(|root| path.starts_with(root)).or_else(|| {
+            let mut above = path
+                .ancestors()
+                .filter(|_| self.scan[id].verdict.is_in_environment);
+            above.find(|above| self.scan.policy.is_environment(above))
+        });
+        root.map(Path::to_owned)
+    }
+
+    /// Counts bytes of a file towards the limit of uploads. Returns false if they need consent.
+    fn count(&mut self, file: EntryId, length: u64) -> bool {
+        let entry = &self.scan[file];
+        if self.is_listed(&entry.path) {
+            return true;
+        }
+
+        let is_allowed = self.job.uploaded_bytes + self.bytes + length <= UPLOADED_SIZE_MAX
+            || entry.verdict.is_chosen;
+        self.bytes += if is_allowed { length } else { 0 };
+        is_allowed
     }
 
     /// Lists the directory of `path` if that needs no consent, and otherwise adds only this name.
@@ -262,7 +299,11 @@ impl<'a> Upload<'a> {
         }
 
         if self.store(id) {
-            self.add_surroundings(id, true);
+            if self.is_listed(path) {
+                self.add_similar(id);
+            } else {
+                self.add_surroundings(id, true);
+            }
             return EntryState::Present;
         }
         if self.scan[id].is_hidden || self.decisions.denies(path) {
@@ -313,7 +354,7 @@ impl<'a> Upload<'a> {
             .filter(|_| !local.is_dir())
         {
             let listed = workspace.entry(node.first);
-            let is_same = Stamp::of(local).matches(listed.length(), listed.modified());
+            let is_same = local.stamp.matches(listed.length(), listed.modified());
             return !local.is_file() || !is_same;
         }
 
@@ -321,7 +362,7 @@ impl<'a> Upload<'a> {
         let is_in_project = project.any(|project| entry.path.starts_with(project.as_path()));
         is_in_project
             && !git::is_in_objects(&entry.path)
-            && changed_at(local) > self.job.spec.origin.listed_at
+            && changed_at(&local.stamp) > self.job.spec.origin.listed_at
     }
 
     /// The content of an entry that the workspace has so far.
@@ -357,14 +398,69 @@ impl<'a> Upload<'a> {
             return true;
         }
 
-        let length = entry.metadata.len();
-        let is_over_limit = self.job.uploaded_bytes + self.bytes + length > UPLOADED_SIZE_MAX;
-        if is_over_limit && !entry.verdict.is_chosen || !self.scan.store(file, 0) {
+        let status = entry.metadata;
+        if !entry.can_be_sent() || !self.count(file, status.len()) || !self.scan.store(file, 0) {
             return false;
         }
-        self.bytes += length;
-        self.hints.files.insert((&self.scan[file].path).into());
+        self.has_large_file |= status.len() > SMALL_SIZE_MAX;
+
+        let path = self.scan[file].path.clone();
+        if !self.is_listed(&path) {
+            self.hints.files.insert((&path).into());
+        }
+        match self.environment_of(file) {
+            Some(root) => self.software.entry(root).or_default().push(UploadedPart {
+                path,
+                status,
+                range: None,
+            }),
+            None => self.has_other_files = true,
+        }
         true
+    }
+
+    /// Adds the small files of a listed environment that are nearest to one of them, and have its
+    /// extension. A program that imports a module will import others, but reads no header file.
+    fn add_similar(&mut self, file: EntryId) {
+        let extension = self.scan[file].path.extension().map(OsStr::to_owned);
+        self.budget.bytes = self
+            .budget
+            .bytes
+            .min(BUDGET_MIN.bytes << LISTED_DOUBLINGS_MAX);
+        self.budget.entries = self
+            .budget
+            .entries
+            .min(BUDGET_MIN.entries << LISTED_DOUBLINGS_MAX);
+
+        let mut done = file;
+        while self.is_listed(&self.scan[self.scan[done].parent].path) {
+            let top = self.scan[done].parent;
+            let mut open = VecDeque::from([top]);
+            while let Some(id) = open.pop_front() {
+                if self.budget.entries == 0 {
+                    return;
+                }
+
+                let entry = &self.scan[id];
+                if entry.metadata.is_dir() && id != done {
+                    self.budget.entries -= 1;
+                    open.extend(self.scan.children(id).unwrap_or_default());
+                } else if entry.path.extension() == extension.as_deref()
+                    && entry.metadata.len() <= SMALL_SIZE_MAX
+                {
+                    self.budget.entries -= 1;
+                    self.store_if_missing(id);
+                }
+            }
+            done = top;
+        }
+    }
+
+    fn store_if_missing(&mut self, file: EntryId) {
+        let size = size_of_file(&self.scan, file);
+        if size <= self.budget.bytes && self.is_missing(file) && self.store(file) {
+            self.budget.bytes -= size;
+        }
     }
 
     /// Adds the entries near an entry, nearest first. A request for a listing adds only further
@@ -416,10 +512,7 @@ impl<'a> Upload<'a> {
                 };
                 open.extend(children.unwrap_or_default());
             } else if with_files && !self.is_ignored_below(id, top) {
-                let size = size_of_file(&self.scan, id);
-                if size <= self.budget.bytes && self.is_missing(id) && self.store(id) {
-                    self.budget.bytes -= size;
-                }
+                self.store_if_missing(id);
             }
         }
     }
@@ -450,51 +543,39 @@ impl<'a> Upload<'a> {
             && !self.has_changed(file)
     }
 
-    /// Adds the next slice of a software environment. Returns false if all of it has been sent.
-    fn add_rest_of(&mut self, environment: &Path) -> bool {
-        let top = self.scan.find(environment);
-        let Some(top) = top.filter(|_| self.job.uploaded_bytes < UPLOADED_SIZE_MAX / 2) else {
-            return false;
-        };
-
-        // Larger files are uploaded last, all at once.
-        for bytes in [BUDGET_MIN.bytes << DOUBLINGS_MAX, UPLOADED_SIZE_MAX / 4] {
-            self.budget = UploadBudget {
-                bytes,
-                ..UploadBudget::ENDLESS
-            };
-            self.fill(top, None, true);
-            if self.bytes > 0 {
-                break;
-            }
-        }
-        self.hints = Hints::default();
-        self.bytes > 0
-    }
-
-    /// Builds the layer. The flag is false if the layer adds no information.
-    fn to_layer(&self) -> Result<(FileSet, bool), Failure> {
+    /// Builds the layer, unless it would add no information.
+    pub(super) fn to_layer(&self) -> Result<Option<FileSet>, Failure> {
         let mut set = self.scan.to_layers(1, &|_| false)?.remove(0);
         for (path, is_directory, state) in &self.refused {
             set.put_unknown(path, *is_directory, *state);
         }
 
+        for part in self.software.values().flatten() {
+            if let Some(range) = part.range.clone() {
+                set.put_range(&part.path, part.status, range);
+            }
+        }
+
         let has_news = self.scan.ids().any(|id| self.scan[id].is_present)
             || !self.hints.looked_up.is_empty()
+            || !self.software.is_empty()
             || !self.refused.is_empty();
-        Ok((set, has_news))
+        Ok(has_news.then_some(set))
     }
+}
+
+/// True if the cluster has a file of an environment whole, as it does after a small update.
+fn is_stored(connection: &mut Connection, root: &Path, file: FileStatus) -> bool {
+    let hash = HashIndex::of_sent(root).peek(FileStamp::of(&file.stamp));
+    hash.is_some_and(|hash| {
+        connection
+            .claim_files(&[hash])
+            .is_ok_and(|are_stored| are_stored == [true])
+    })
 }
 
 /// True if this user owns a path.
 pub(super) fn is_own(path: &Path) -> bool {
     let user = rustix::process::geteuid().as_raw();
     path.symlink_metadata().is_ok_and(|it| it.uid() == user)
-}
-
-impl UploadBudget {
-    const ENDLESS: Self = Self {
-        bytes: u64::MAX,
-        entries: usize::MAX,
-    };
 }

@@ -26,8 +26,9 @@ use super::label::LineLabel;
 use super::printed_lines::PrintedLines;
 use super::wait;
 
-/// Delay before the stream is opened. A chunk that ends within this time needs no stream.
-const START_DELAY: Duration = Duration::from_millis(30);
+/// Delay before the stream is opened, unless the job has streams anyway. A chunk that ends within this
+/// time needs none.
+const START_DELAY: Duration = Duration::from_millis(250);
 /// The position of standard output in a pair of outputs. Standard error follows it.
 const STDOUT: usize = 0;
 
@@ -66,6 +67,7 @@ impl LiveOutput {
         number: u64,
         label: LineLabel,
         has_checkpoints: bool,
+        has_streams: bool,
     ) -> Self {
         let output = |stream, to: Box<dyn Write + Send>| {
             let target = Target {
@@ -96,7 +98,9 @@ impl LiveOutput {
 
         let shared = state.clone();
         thread::spawn(move || {
-            thread::sleep(START_DELAY);
+            if !has_streams {
+                thread::sleep(START_DELAY);
+            }
             follow(Follower::new(streams, job, 0), &shared);
         });
         Self { state }

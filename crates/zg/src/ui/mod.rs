@@ -20,5 +20,6 @@ pub mod session;
 pub mod sharing;
 pub mod stdin;
 pub mod tail;
+pub mod upload_notes;
 pub mod wait;
 pub mod words;

@@ -134,6 +134,7 @@ impl<'a> Printer<'a> {
                 number,
                 label,
                 has_checkpoints,
+                draft.spec.inputs.client_stdin.is_streamed(),
             )
         });
 
@@ -196,7 +197,16 @@ impl<'a> Printer<'a> {
                 .map(|_| self.connection.clock().now() + STATE_INTERVAL_WHILE_ENDING);
             let change = self.connection.watch_job(self.submitted.job, after, end)?;
             after = change.index;
-            self.print_ended(&change.ended)?;
+            let record = change
+                .record
+                .filter(|chunk| chunk.state.is_terminal() && !self.unprinted.is_empty());
+            match record {
+                Some(chunk) => {
+                    let mut list = self.list_outputs(std::slice::from_ref(&chunk));
+                    self.take_chunk(&mut list, &chunk)?;
+                }
+                None => self.print_ended(&change.ended)?,
+            }
             if change.is_gap {
                 check_at = check_at.min(checked_at + STATE_INTERVAL_AFTER_GAP);
             }

@@ -100,7 +100,8 @@ impl Core {
                     file.length == input.file_length
                         && (input.hash.is_nil() || file.hash == input.hash)
                 });
-            if !is_known {
+            // A client uploads a tree that it has stored before only if the job is refused.
+            if !is_known || input.is_tree && self.state.files.has_lost_bytes(*id) {
                 let detail = if input.is_layer() {
                     "some files of the workspace are no longer stored: repeat the original \
                      command. To restore the code of a job: zg get JOB --inputs"

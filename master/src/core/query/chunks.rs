@@ -165,6 +165,17 @@ pub(super) fn partial_outputs(job: &AcceptedJob, list: &ListPartialOutputs) -> P
     page_of(records.filter(|(key, _)| *key >= start), list.page)
 }
 
+/// The record of a job's only chunk, if the job has ended and the record is not archived.
+pub(in crate::core) fn only_ended_chunk(job: &AcceptedJob) -> Option<ChunkRecord> {
+    if job.is_live() || job.settings.chunk_count != 1 || job.segments.iter().next().is_some() {
+        return None;
+    }
+
+    let accepted = job.results.read(job.range());
+    let accepted = accepted.first().filter(|_| !job.is_hidden);
+    Some(chunk_record(job, 0, accepted, None))
+}
+
 /// The record of a chunk that is not archived.
 fn chunk_record(
     job: &AcceptedJob,

@@ -94,6 +94,8 @@ impl State {
             )));
         }
         uploads.extend(layer);
+        let software = layer.filter(|_| upload.is_software);
+        job.file_requests.software.extend(software);
 
         job.file_requests.is_abandoned = false;
         if job.file_requests.settle(&upload.paths) {

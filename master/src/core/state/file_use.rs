@@ -178,15 +178,14 @@ impl State {
         let mut code = BTreeSet::new();
         let mut candidates = Vec::new();
         for (file, input) in job.described_inputs() {
-            if input.role() == InputRole::Layer(LayerKind::Project)
-                || input.role() == InputRole::Layer(LayerKind::Listing)
-            {
+            if let Some(LayerKind::Project | LayerKind::Listing) = input.role().whole_layer() {
                 code.insert(file);
             } else if input.is_layer() || input.role() == InputRole::Program {
                 candidates.push(file);
             }
         }
-        candidates.extend(&job.file_requests.uploads);
+        let uploads = job.file_requests.uploads.iter();
+        candidates.extend(uploads.filter(|file| !job.file_requests.software.contains(file)));
 
         let mut budget = SMALL_INPUTS_BYTES_MAX;
         for file in candidates {

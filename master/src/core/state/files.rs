@@ -329,6 +329,12 @@ impl FileTable {
         contents
     }
 
+    /// True if no storage node has the file, or one of the files that it lists.
+    pub fn has_lost_bytes(&self, id: FileId) -> bool {
+        let parts = self.get(id).map_or(&[][..], |file| &file.parts);
+        self.lost.contains(&id) || parts.iter().any(|part| self.lost.contains(part))
+    }
+
     /// True if the tree lists the file.
     pub fn has_part(&self, tree: FileId, part: FileId) -> bool {
         self.get(tree)

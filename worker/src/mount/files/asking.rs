@@ -18,7 +18,7 @@ use crate::core::Disturbance;
 use crate::mount::fetcher::InputError;
 use crate::mount::inodes::MissingEntry;
 use crate::mount::kernel::Kernel;
-use crate::mount::workspace::{Continuation, FetchedNews, MountedWorkspace, WaitingUse};
+use crate::mount::workspace::{Continuation, FetchedNews, MountedWorkspace, Need, WaitingUse};
 
 /// The pause between two queries is the shortest wait so far divided by `PAUSE_DIVISOR`, within the
 /// bounds below.
@@ -27,12 +27,11 @@ const PAUSE_MIN: Duration = Duration::from_millis(3);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 impl<K: Kernel> FileServer<K> {
-    /// Calls `then` once the entry has its content or knows `name`, or with the error for the
-    /// program.
+    /// Calls `then` once the entry has what is needed, or with the error for the program.
     pub(super) fn when_answered(
         self: &Arc<Self>,
         inode: u64,
-        name: Option<&[u8]>,
+        need: Need,
         missing: MissingEntry,
         reader: u32,
         then: Continuation,
@@ -42,7 +41,7 @@ impl<K: Kernel> FileServer<K> {
         } = missing;
         let waiting_use = WaitingUse {
             inode,
-            name: name.map(<[u8]>::to_vec),
+            need,
             path,
             reader,
             since: Clock::new().now(),
@@ -133,13 +132,19 @@ impl<K: Kernel> FileServer<K> {
 
     /// Continues or fails a request, or returns it if it must keep waiting.
     fn settle(&self, waiting_use: WaitingUse, fetched: Option<&FetchedNews>) -> Option<WaitingUse> {
-        let name = waiting_use.name.as_deref();
-        let missing = self.inodes().missing(waiting_use.inode, name);
+        let need = &waiting_use.need;
+        let missing = self.inodes().missing(waiting_use.inode, need.name());
+        let missing = missing.filter(|entry| match need {
+            Need::Content => entry.ranges.is_empty(),
+            Need::Name(_) => true,
+            Need::Range(bytes) => entry.range_with(bytes).is_none(),
+        });
         let Some(MissingEntry {
             workspace,
             path,
             is_directory,
             content,
+            ..
         }) = missing
         else {
             waiting_use.then.take()?(Ok(()));
@@ -148,6 +153,11 @@ impl<K: Kernel> FileServer<K> {
 
         let error = match content {
             NodeContent::Denied => workspace.denied(&path, is_directory),
+            // A local import may have refreshed it.
+            NodeContent::Changed if content::reads::is_bytecode(&path) => {
+                waiting_use.then.take()?(Err(libc::EIO));
+                return None;
+            }
             NodeContent::Changed => workspace.changed(&path),
             NodeContent::Pending | NodeContent::Known(_) => {
                 if !fetched.is_some_and(|fetched| is_overdue(&workspace, &waiting_use, fetched)) {

@@ -14,6 +14,7 @@ use crate::mount::inodes::Lookup;
 use crate::mount::input::{Content, InputTree};
 use crate::mount::kernel::{Kernel, Validity};
 use crate::mount::listing::PAGE_CHUNKS;
+use crate::mount::workspace::Need;
 use crate::plan::workspace::TreeBytes;
 
 impl<K: Kernel> FileServer<K> {
@@ -45,7 +46,8 @@ impl<K: Kernel> FileServer<K> {
                 let missing = self.inodes().missing(directory, Some(name));
                 match missing {
                     Some(missing) => {
-                        self.when_answered(directory, Some(name), missing, reader, Box::new(retry));
+                        let need = Need::Name(name.to_vec());
+                        self.when_answered(directory, need, missing, reader, Box::new(retry));
                     }
                     // An upload has just arrived.
                     None => retry(Ok(())),
@@ -64,7 +66,7 @@ impl<K: Kernel> FileServer<K> {
     ) {
         let missing = self.inodes().missing(inode, None);
         if let Some(missing) = missing {
-            return self.when_answered(inode, None, missing, reader, Box::new(then));
+            return self.when_answered(inode, Need::Content, missing, reader, Box::new(then));
         }
 
         if self.inodes().unlisted(inode).is_none() {

@@ -8,9 +8,11 @@ use content::{Cached, FetchError, NeededData, Observation};
 
 use super::{Counts, FileServer, Pin, wanted};
 use crate::mount::fetcher::{Block, CachePin, FetchedBytes, InputError};
+use crate::mount::inodes::MissingEntry;
 use crate::mount::input::Content;
 use crate::mount::kernel::Kernel;
 use crate::mount::policy::AWAITED_SIZE_MAX;
+use crate::mount::workspace::Need;
 
 thread_local! {
     /// A read buffer for each thread.
@@ -63,14 +65,14 @@ impl<K: Kernel> FileServer<K> {
             return K::fail_read(reply, libc::EBADF);
         };
         let Some((cached, observation)) = &open_file.cached else {
-            return K::read(reply, &[]);
+            return self.read_unopened(request, reply);
         };
 
         let read = StoredRead::new(request, open_file.content, None);
         self.read_stored(request, read, cached, observation, reply);
     }
 
-    /// Reads a file for which the kernel sends no opens.
+    /// Reads a file for which the kernel sends no opens, or that had no stored content at its open.
     pub(in crate::mount) fn read_unopened(
         self: &Arc<Self>,
         request: ReadRequest,
@@ -79,12 +81,7 @@ impl<K: Kernel> FileServer<K> {
         let ReadRequest { inode, reader, .. } = request;
         let missing = self.inodes().missing(inode, None);
         if let Some(missing) = missing {
-            let server = self.clone();
-            let then = move |answered| match answered {
-                Ok(()) => server.read_unopened(request, reply),
-                Err(error) => K::fail_read(reply, error),
-            };
-            return self.when_answered(inode, None, missing, reader, Box::new(then));
+            return self.read_missing(request, missing, reply);
         }
 
         // No run uses a file that is not visible in the mount.
@@ -104,6 +101,42 @@ impl<K: Kernel> FileServer<K> {
             return self.when_restored(listing, pin, reader, reply, K::fail_read, read);
         }
         self.read_content(request, content, false, reply);
+    }
+
+    /// Reads a file that is not stored from one of its uploaded ranges, or else requests the bytes.
+    fn read_missing(
+        self: &Arc<Self>,
+        request: ReadRequest,
+        missing: MissingEntry,
+        reply: K::ReadReply,
+    ) {
+        let ReadRequest {
+            inode,
+            reader,
+            offset,
+            size,
+        } = request;
+        let bytes = offset..missing.length.min(offset + u64::from(size));
+        if bytes.is_empty() {
+            return K::read(reply, &[]);
+        }
+
+        if let Some((start, content)) = missing.range_with(&bytes) {
+            let offset = offset - start;
+            return self.read_content(ReadRequest { offset, ..request }, content, false, reply);
+        }
+
+        let need = if missing.ranges.is_empty() {
+            Need::Content
+        } else {
+            Need::Range(bytes)
+        };
+        let server = self.clone();
+        let then = move |answered| match answered {
+            Ok(()) => server.read_unopened(request, reply),
+            Err(error) => K::fail_read(reply, error),
+        };
+        self.when_answered(inode, need, missing, reader, Box::new(then));
     }
 
     /// Reads a file that is not open. `is_restored` is true for a sparse result.

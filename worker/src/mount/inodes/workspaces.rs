@@ -4,9 +4,11 @@
 //! it is the same in every job, so it uses its number as an entry of that tree. Directories, and
 //! files that are stored by another layer, get per-job numbers.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use content::ranges::{UploadedRange, WHOLE_SIZE_MAX};
 use content::tree::EntryState;
 use content::workspace::{Found, LayerEntry, NodeContent, Workspace, WorkspaceNode};
 use wire::limit::NAME_SIZE_MAX;
@@ -43,6 +45,18 @@ pub struct MissingEntry {
     pub path: PathBuf,
     pub is_directory: bool,
     pub content: NodeContent,
+    /// The length of a file, in bytes.
+    pub length: u64,
+    /// The ranges of a file that have been uploaded, each with its stored bytes.
+    pub ranges: Vec<(UploadedRange, Content)>,
+}
+
+impl MissingEntry {
+    /// An uploaded range that has all of these bytes, with its offset in the file.
+    pub fn range_with(&self, bytes: &Range<u64>) -> Option<(u64, Content)> {
+        let (range, content) = self.ranges.iter().find(|(range, _)| range.covers(bytes))?;
+        Some((range.bytes.start, *content))
+    }
 }
 
 impl InodeTable {
@@ -185,11 +199,24 @@ impl InodeTable {
             Some(_) if workspace.has_changed(&node) => (path, NodeContent::Changed),
             Some(name) => (path.join(as_path(name)), NodeContent::Pending),
         };
-        (!matches!(content, NodeContent::Known(_))).then(|| MissingEntry {
+        if let NodeContent::Known(_) = content {
+            return None;
+        }
+
+        let entry = workspace.entry(at);
+        let is_directory = entry.kind() == EntryKind::Directory;
+        let may_have_ranges = !is_directory && entry.length() > WHOLE_SIZE_MAX;
+        Some(MissingEntry {
             workspace: inodes.mounted.clone(),
-            path,
-            is_directory: workspace.entry(at).kind() == EntryKind::Directory,
+            is_directory,
             content,
+            length: entry.length(),
+            ranges: if may_have_ranges {
+                inodes.ranges_of(&path)
+            } else {
+                Vec::new()
+            },
+            path,
         })
     }
 }
@@ -199,6 +226,16 @@ impl WorkspaceInodes {
         let path = self.workspace.path(at);
         let node = self.workspace.find(&path).node()?;
         Some((path, node))
+    }
+
+    fn ranges_of(&self, path: &Path) -> Vec<(UploadedRange, Content)> {
+        let mut ranges = Vec::new();
+        for range in self.workspace.ranges_of(path) {
+            let layer = &self.layers[range.entry.layer].tree;
+            let content = layer.content(self.workspace.entry(range.entry));
+            ranges.push((range, content));
+        }
+        ranges
     }
 
     /// Makes the directories of an environment's layer hollow. Only traced runs can reach the

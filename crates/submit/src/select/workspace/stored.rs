@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 use client::escape::{printable_path, quoted};
 use client::report::{Failure, LISTED_MAX, listed};
 use client::request::Text;
+use content::hash_bytes;
 use content::reads::BYTECODE_DIRECTORY;
-use content::{Stamp, hash_bytes};
 use wire::job::LayerKind;
 
 use super::{BUDGET, WorkspaceSelector};
 use crate::local::LocalInput;
 use crate::mode::Caller;
 use crate::select::chunk_files::{chunk_directories, unreachable_files};
-use crate::workspace::bytecode;
+use crate::workspace::environment_layer::EnvironmentLayer;
 use crate::workspace::parts::{Part, divide, size_of_file};
 use crate::workspace::records::Hints;
 use crate::workspace::rules::{Rule, shipped_rules};
@@ -77,15 +77,26 @@ impl WorkspaceSelector<'_> {
             return;
         }
 
-        let shown = self.here.shown(&real);
-        if self.wanted.trusted.contains(&real) {
-            bytecode::compile(&real, &shown, self.files.notes);
-        }
-
         if !self.scan[id].is_present {
             let kind = LayerKind::Software(self.layers.len() + 1);
-            let layer = self.add_layer(kind, &real, Some(shown));
+            let layer = self.add_layer(kind, &real, Some(self.here.shown(&real)));
             self.scan.store_all(id, layer);
+
+            for outer in self
+                .layers
+                .iter_mut()
+                .filter_map(|layer| layer.environment.as_mut())
+            {
+                if real.starts_with(outer.root()) {
+                    outer.inner.push((&real).into());
+                }
+            }
+            self.layers[layer].environment = Some(EnvironmentLayer {
+                root: (&real).into(),
+                inner: Vec::new(),
+                is_trusted: self.wanted.trusted.contains(&real),
+                grants: self.grants.clone(),
+            });
         }
         self.environments.push(real);
     }
@@ -249,7 +260,7 @@ impl WorkspaceSelector<'_> {
                     return false;
                 };
 
-                let has_time = Stamp::of(&file.metadata).modified == earlier.modified();
+                let has_time = file.metadata.stamp.modified == earlier.modified();
                 let has_content =
                     || fs::read(&file.path).is_ok_and(|bytes| hash_bytes(&bytes) == earlier.hash());
                 earlier.length() == file.metadata.len() && (has_time || has_content())

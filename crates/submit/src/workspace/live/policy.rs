@@ -24,11 +24,13 @@ use wire::{Duration, Instant, JobId};
 use super::Notice;
 use super::rules::CurrentRules;
 use crate::workspace::git;
-use crate::workspace::policy::{Verdict, changed_at, is_own_secret, is_public};
+use crate::workspace::policy::{Verdict, is_own_secret, is_public};
 use crate::workspace::protected::{ProtectedPaths, is_control_file, symlink_stays_in};
 use crate::workspace::records::{Decisions, WaitCause, WorkspaceRecord};
 use crate::workspace::rules::{Rule, UserRules};
 use crate::workspace::upload::is_own;
+
+use crate::tree::{FileStatus, changed_at};
 
 /// A change of the rules or of an ignore file takes effect after this time.
 const RULES_TIME: Duration = Duration::from_secs(1);
@@ -372,7 +374,8 @@ impl LivePolicy {
 
         let stored = self.snapshot.entry(at);
         Stamp::of(metadata).matches(stored.length(), stored.modified())
-            && changed_at(metadata).0 + CLOCK_TICK_US < self.workspace.origin.listed_at.0
+            && changed_at(&Stamp::of(metadata)).0 + CLOCK_TICK_US
+                < self.workspace.origin.listed_at.0
     }
 
     /// True for a directory of software that does not contain the project.
@@ -438,7 +441,7 @@ fn absolute(path: &Path) -> PathBuf {
 
 /// True for a file whose content no rule reveals.
 fn is_secret(path: &Path, metadata: &Metadata) -> bool {
-    is_own_secret(path, metadata) || has_credentials(path, metadata)
+    is_own_secret(path, FileStatus::of(metadata)) || has_credentials(path, metadata)
 }
 
 /// True for git's settings if they have a password. The snapshot has them without it.

@@ -1,6 +1,7 @@
 //! Applies the upload policy to single paths, for many requests in a row.
 
 use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use live::errno_of;
@@ -42,7 +43,7 @@ impl CurrentRules {
     /// are visible directories.
     pub(super) fn verdict(&mut self, path: &Path, kind: FileType) -> Result<Verdict, Errno> {
         let above = self.scope_above(path)?;
-        Ok(self.policy.policy(&above, path, kind))
+        Ok(self.policy.policy(&above, path, kind, None))
     }
 
     fn scope_above(&mut self, path: &Path) -> Result<Scope, Errno> {
@@ -63,7 +64,9 @@ impl CurrentRules {
     }
 
     fn enter(&mut self, above: &Scope, directory: &Path) -> Result<Scope, Errno> {
-        let verdict = self.policy.policy(above, directory, FileType::Directory);
+        let verdict = self
+            .policy
+            .policy(above, directory, FileType::Directory, None);
         if self
             .policy
             .is_hidden(directory, FileType::Directory, verdict)
@@ -77,7 +80,9 @@ impl CurrentRules {
 
         // Without its `.zgignore`, nothing in the directory is known to be allowed.
         access(directory, Access::EXEC_OK)?;
-        let scope = self.policy.enter(above, directory, &metadata, verdict);
+        let scope = self
+            .policy
+            .enter(above, directory, metadata.mode(), verdict, None);
         let scope = scope.map_err(|_| Errno::ACCESS)?;
         self.scopes.insert(directory.to_owned(), scope.clone());
         Ok(scope)

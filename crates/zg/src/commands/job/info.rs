@@ -1,7 +1,7 @@
 //! `zg job info`.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::Args;
@@ -120,25 +120,26 @@ fn sent_by_place(connection: &mut Connection, job: &JobRecord) -> Option<Vec<(Pa
     } = sent.ok()??;
     let spec = spec.project.workspace?;
 
-    let mut places: BTreeMap<PathBuf, (u64, u64)> = BTreeMap::new();
+    let mut places: BTreeMap<PathBuf, (BTreeSet<PathBuf>, u64)> = BTreeMap::new();
     for (layer, tree) in workspace.layers().enumerate() {
         for (position, entry) in tree.entries().iter().enumerate() {
             if entry.kind() != EntryKind::File || entry.place().is_none() {
                 continue;
             }
             let path = workspace.path(LayerEntry { layer, position });
+            let path = content::ranges::file_of(&path).unwrap_or(path);
             let is_at_top = path.parent() == spec.project_dir() && !looks_private(&path);
             let place = spec.project_dir().filter(|_| is_at_top);
             let place = place.unwrap_or_else(|| job::path_to_allow(&spec, &path));
 
-            let (count, bytes) = places.entry(place.to_owned()).or_default();
-            *count += 1;
+            let (files, bytes) = places.entry(place.to_owned()).or_default();
+            files.insert(path);
             *bytes += entry.length();
         }
     }
 
     let places = places.into_iter();
-    let rows = places.map(|(path, (count, bytes))| (path, count, bytes));
+    let rows = places.map(|(path, (files, bytes))| (path, files.len() as u64, bytes));
     Some(rows.collect())
 }
 

@@ -7,7 +7,7 @@ use client::report::Failure;
 use client::request::MemoryLimit;
 use client::{ChunkSelector, Connection, GraphDraft, Rerun};
 use submit::environment::consent;
-use submit::workspace::UserRules;
+use submit::workspace::{UserRules, complete_environments};
 use terminal::context::{CommandResult, Context};
 use terminal::output::Output;
 use wire::ChunkState;
@@ -95,7 +95,8 @@ fn again(
         None | Some(ChunkState::Finished) => Rerun::Only(&chunks),
         Some(_) => Rerun::Repair(&chunks),
     };
-    let graph = connection.again(&job, rerun, with_dependents)?;
+    let mut graph = connection.again(&job, rerun, with_dependents)?;
+    complete_environments(connection, job.job, &mut graph.jobs[0])?;
 
     if graph.jobs[0].spec.rerun_of.is_some() {
         output.note(&format!("zg: the new job belongs to {}", job.owner));

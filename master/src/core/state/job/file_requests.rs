@@ -1,6 +1,6 @@
 //! The open file requests of a job, its uploads, and the chunks that wait for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wire::workspace::FILE_REQUESTS_MAX;
 use wire::{ChunkRange, ChunkSet, FileId, WallTime};
@@ -21,6 +21,9 @@ pub struct FileRequests {
     /// time.
     #[bilrost(5)]
     pub is_abandoned: bool,
+    /// The `uploads` that have only files of environments.
+    #[bilrost(tag(6), encoding(packed))]
+    pub software: BTreeSet<FileId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]

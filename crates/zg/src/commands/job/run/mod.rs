@@ -5,14 +5,18 @@ mod detach;
 mod forward;
 mod live_files;
 
+use std::mem::take;
+use std::thread;
+
 use clap::Args;
 use client::report::Failure;
 use client::{
-    ClientError, Connection, JobDraft, JobRequest, LoadedTable, ReadError, Streams, Submitted,
+    ClientError, Connection, GraphDraft, JobDraft, JobRequest, LoadedTable, ReadError, Streams,
+    Submitted,
 };
 use slurm::TaskInput;
 use submit::Caller;
-use submit::draft::PreparedJobs;
+use submit::draft::{PreparedJobs, Purpose};
 use submit::resume::record_output;
 use terminal::context::{CommandResult, Context};
 use terminal::job::survive_outages;
@@ -28,6 +32,7 @@ use crate::ui::file_requests::{self, WithoutTerminal};
 use crate::ui::printer::{self, PrintOptions, Printer};
 use crate::ui::progress::{self, JobSummary};
 use crate::ui::screen::{RestoreTerminal, TerminalMode};
+use crate::ui::upload_notes::UploadNotes;
 use crate::ui::wait::{note_reuse, wait_for_transfers};
 use attachment::{AttachOptions, Interruption};
 
@@ -93,9 +98,12 @@ impl RunCommand {
             caller
         };
         self.attendance.add_target(&mut self.job.request);
-        let prepared = self
-            .job
-            .prepare(&mut connection, job_caller, &context.output)?;
+        let prepared = self.job.prepare(
+            &mut connection,
+            job_caller,
+            Purpose::SubmitWithTrees,
+            &context.output,
+        )?;
 
         let run = PreparedRun {
             attendance: self.attendance,
@@ -139,28 +147,23 @@ impl PreparedRun {
             mut graph,
             tables,
             imports,
+            mut trees,
             ..
         } = prepared;
         let agreement = &self.agreement;
         let attachment = self.attach.prepare(&mut connection, &mut graph, output)?;
 
-        // An interrupted submission could still be accepted, and nothing would cancel its jobs.
-        connection.defer_signals();
-        let submitted = match agreement {
-            Some(agreement) => agreement.submit(&mut connection, &graph)?,
-            None => connection
-                .submit_graph(&graph)
-                .map_err(|error| match error {
-                    ClientError::Interrupted => Failure::from(error)
-                        .hint("The job may have been accepted. See: zg job list"),
-                    _ => Failure::from(error),
-                })?,
-        };
+        let submitted =
+            trees.submit(&mut connection, output, &mut graph, |connection, graph| {
+                submit(connection, graph, agreement.as_ref())
+            })?;
         if file_requests::start_for(connection.cluster(), output, &graph.jobs) {
             let jobs = graph.jobs.iter().map(|draft| draft.job).collect();
             file_requests::attend(connection.cluster(), jobs, WithoutTerminal::Deny);
         }
-
+        let _uploads = UploadNotes::start(take(&mut trees.listed), output, submitted.number);
+        // Freeing 100,000 entries takes milliseconds, which need not delay the job.
+        let _ = thread::Builder::new().spawn(move || drop(trees));
         record_output(graph.jobs[0].job);
         let number = submitted.number;
         let is_graph = graph.jobs.len() > 1;
@@ -215,6 +218,7 @@ impl PreparedRun {
         let mut is_success = false;
         let mut record = None;
         if is_graph || is_cached || deliveries.has_directories() || shows_summary {
+            deliveries.send_ahead(&mut connection, submitted);
             let ended = connection.job_by_id(submitted.job)?;
             note_reuse(&mut connection, output, &ended)?;
             let is_finished = ended.state == JobState::Finished;
@@ -267,6 +271,25 @@ impl PreparedRun {
             printed.exit.max(missing)
         })
     }
+}
+
+fn submit(
+    connection: &mut Connection,
+    graph: &GraphDraft,
+    agreement: Option<&OpenAgreement>,
+) -> Result<Submitted, Failure> {
+    // An interrupted submission could still be accepted, and nothing would cancel its jobs.
+    connection.defer_signals();
+    let submitted = match agreement {
+        Some(agreement) => agreement.submit(connection, graph),
+        None => connection.submit_graph(graph).map_err(|error| match error {
+            ClientError::Interrupted => {
+                Failure::from(error).hint("The job may have been accepted. See: zg job list")
+            }
+            _ => Failure::from(error),
+        }),
+    };
+    submitted.inspect_err(|_| connection.catch_signals())
 }
 
 /// Runs a job like `zg run`, with only the files and environment variables that the request names.

@@ -10,7 +10,7 @@ use client::request::{COMMON, CacheChoice, Referents, StoredSource, Text};
 use client::{Connection, JobRequest, ReadError};
 use job::{ChunkValues, TemplateNames, shell_word};
 use submit::Caller;
-use submit::draft::{self, PrepareOptions, PreparedJobs, graph_file};
+use submit::draft::{self, PrepareOptions, PreparedJobs, Purpose, graph_file};
 use submit::resume::{Resume, StagePlan};
 use submit::table::{Cells, LocalRows, RemoteRows};
 use terminal::context::{CommandResult, Context};
@@ -84,7 +84,7 @@ fn old_value(text: &str) -> Result<(String, String), &'static str> {
 }
 
 impl ResumeOptions {
-    fn into_options(self, is_dry_run: bool) -> PrepareOptions {
+    fn into_options(self, is_dry_run: bool, purpose: Purpose) -> PrepareOptions {
         let old_values = self.old_value.into_iter();
         let resume = self.resume.map(|job| Resume {
             job: Some(job).filter(|job| !job.is_empty()),
@@ -97,6 +97,7 @@ impl ResumeOptions {
             resume,
             sources: self.submitted_by,
             is_dry_run,
+            purpose,
         }
     }
 }
@@ -124,9 +125,10 @@ impl JobCommandLine {
         self,
         connection: &mut Connection,
         caller: Caller,
+        purpose: Purpose,
         output: &Output,
     ) -> Result<PreparedJobs, Failure> {
-        let options = &self.resume.into_options(self.dry_run);
+        let options = &self.resume.into_options(self.dry_run, purpose);
         if let Some(file) = &self.file {
             return graph_file::prepare(connection, file, self.request, options, caller, output);
         }
@@ -145,7 +147,9 @@ impl JobCommandLine {
         }
 
         let output = &context.output;
-        let plans = self.prepare(&mut context.connect()?, caller, output)?.plans;
+        let plans = self
+            .prepare(&mut context.connect()?, caller, Purpose::Submit, output)?
+            .plans;
         output.value("jobs", plans.iter().map(StagePlan::json).collect(), || {
             plans.iter().map(|plan| plan.text() + "\n").collect()
         });

@@ -9,6 +9,7 @@ use submit::url::check_destination;
 use terminal::context::CommandResult;
 use terminal::output::Output;
 use wire::JobId;
+use wire::query::{FindJob, GetDefinition, GetOwnAccount, ListChunks, Paging, RequestFiles};
 use wire::record::JobRecord;
 
 use crate::commands::job::get::{GetOptions, GetReport, get_all};
@@ -64,6 +65,32 @@ impl Deliveries {
     /// True if this machine has to wait for results.
     pub fn has_directories(&self) -> bool {
         self.targets.iter().any(|(_, it)| !is_url(&it.to.0))
+    }
+
+    /// Sends the queries that `get` makes for the first chunk of a job, so that they share a round trip.
+    pub fn send_ahead(&self, connection: &mut Connection, submitted: Submitted) {
+        if !self.has_directories() {
+            return;
+        }
+        let job = submitted.job;
+
+        connection.send_ahead(FindJob {
+            word: submitted.number.to_string(),
+            is_for_change: false,
+        });
+        connection.send_ahead(ListChunks {
+            job,
+            page: Paging::new(0, 1),
+        });
+        connection.send_ahead(GetDefinition { job });
+        connection.send_ahead(RequestFiles {
+            job,
+            known: 0,
+            paths: Vec::new(),
+        });
+        // The download checks the owner at its start and at its end.
+        connection.send_ahead(GetOwnAccount);
+        connection.send_ahead(GetOwnAccount);
     }
 
     /// Submits the transfers to the URLs.

@@ -7,7 +7,9 @@ pub mod deliveries;
 
 use clap::Args;
 use client::report::Failure;
+use client::{Connection, GraphDraft};
 use submit::Caller;
+use submit::draft::Purpose;
 use terminal::context::{CommandResult, Context};
 
 use crate::help;
@@ -56,7 +58,14 @@ impl SubmitCommand {
             Caller::Detached
         };
         self.attendance.add_target(&mut self.job.request);
-        let mut prepared = self.job.prepare(&mut connection, caller, &context.output)?;
+        let purpose = if self.store_only {
+            Purpose::Print
+        } else {
+            Purpose::SubmitWithTrees
+        };
+        let mut prepared = self
+            .job
+            .prepare(&mut connection, caller, purpose, &context.output)?;
 
         if self.store_only {
             let [draft] = &prepared.graph.jobs[..] else {
@@ -76,10 +85,16 @@ impl SubmitCommand {
         let deliveries = self
             .attendance
             .deliveries(&mut connection, &context.output, &prepared)?;
-        let submitted = match &agreement {
-            Some(agreement) => agreement.submit(&mut connection, &prepared.graph)?,
-            None => connection.submit_graph(&prepared.graph)?,
+        let submit = |connection: &mut Connection, graph: &GraphDraft| match &agreement {
+            Some(agreement) => agreement.submit(connection, graph),
+            None => Ok(connection.submit_graph(graph)?),
         };
+        let submitted = prepared.trees.submit(
+            &mut connection,
+            &context.output,
+            &mut prepared.graph,
+            submit,
+        )?;
         self.attendance.attend(
             &mut connection,
             &context.output,
