@@ -1,4 +1,4 @@
-"""Prints a table of the times of real work: with `xargs -P`, HyperQueue and Ziggurat.
+"""Prints a table of the times of real work: with `xargs -P`, HyperQueue, rsync and Ziggurat.
 
 Each time is the median of the rounds, followed by the lowest and the highest.
 """
@@ -20,10 +20,12 @@ COLUMNS = [
     "cluster",
     "local",
     "HyperQueue",
+    "rsync and ssh",
     "Ziggurat",
     "over local",
     "of local",
     "of HyperQueue",
+    "of rsync and ssh",
     "counts",
 ]
 # Bytes per second of 1 Gbit/s.
@@ -78,10 +80,12 @@ def print_result(cluster, result):
         cluster,
         format_times(result.local),
         format_times(result.hyperqueue),
+        format_times(result.rsync),
         format_times(result.ziggurat),
         format_difference(result.ziggurat, result.local),
         format_ratio(result.ziggurat, result.local),
         format_ratio(result.ziggurat, result.hyperqueue),
+        format_ratio(result.ziggurat, result.rsync),
         result.counts,
     )
 

@@ -12,6 +12,7 @@ class Result:
     ziggurat: list[float]
     local: list[float] = field(default_factory=list)
     hyperqueue: list[float] = field(default_factory=list)
+    rsync: list[float] = field(default_factory=list)
     counts: str = ""
 
 

@@ -16,6 +16,8 @@ from projects import (
     ONE_THREAD,
     PACKAGES,
     PANDAS,
+    SMALL_SCRIPT,
+    TORCH,
     TRAIN,
     add_venv,
     array_lines,
@@ -26,7 +28,6 @@ from projects import (
 UP = "zg up --cpus 2"
 # Commands that take milliseconds vary more, so they get this many times the rounds.
 SHORT_FACTOR = 10
-SMALL_SCRIPT = "import json\nprint(json.dumps([1]))\n"
 # Writes 1 GB in which no block repeats or can be compressed, faster than /dev/urandom does.
 WRITE_GIGABYTE = """\
 import os
@@ -97,12 +98,17 @@ def script(ann, rounds):
 def pandas(ann, rounds):
     python = add_venv(ann, PACKAGES)
     ann.write({"small.py": SMALL_SCRIPT, "train.py": TRAIN})
+    ann.ok(f"zg submit --wait -- {python} small.py")
 
     lines = single_lines(f"{python} small.py")
     yield compare("a small script, with pandas and scikit-learn", ann, lines, rounds * SHORT_FACTOR)
 
     lines = single_lines(f"{python} train.py")
     yield compare("warm `train.py`", ann, lines, rounds, "rm -f model-*")
+
+
+def stored_bytes(ann):
+    return sum(file["length"] for file in ann.json("file list --all", "files"))
 
 
 def repository(ann, rounds):
@@ -118,6 +124,11 @@ def repository(ann, rounds):
     # Git's lock file would change `.git` between the runs of zg.
     lines = {"local": "git --no-optional-locks status", "ziggurat": "zg run -- true"}
     yield compare("`true` among 50,000 files; locally `git status`", ann, lines, rounds)
+
+    before = stored_bytes(ann)
+    result = compare("the same after an edit", ann, lines, rounds, "echo >> part0/module0/0.c")
+    result.counts = f"{(stored_bytes(ann) - before) / (rounds + 1) / 1000:.1f} kB stored"
+    yield result
 
 
 def read(ann, rounds):
@@ -153,7 +164,7 @@ def new_workers(ann, names):
 
 def cold_workers(ann, rounds):
     command = f"{add_venv(ann, PANDAS)} -c 'import pandas'"
-    ann.ok(f"zg run -- {command}")
+    ann.ok(f"zg submit --wait -- {command}")
 
     times = []
     for round_number in range(rounds):
@@ -169,13 +180,16 @@ def cold_workers(ann, rounds):
 
 def seconds_of_first_run(ann, line):
     """Times a line with a cluster that has stored nothing, and a client without an index."""
-    ann.stop_serving_files()
     ann.ok(f"echo yes | zg down --purge && rm -rf ~/.cache && {UP} && sync")
-    return seconds_of(ann, line)
+    seconds = seconds_of(ann, line)
+
+    # Its background upload would slow down the next line.
+    ann.stop_serving_files()
+    return seconds
 
 
 def torch(ann, rounds):
-    command = f"{add_venv(ann, ['torch==2.16.0'])} -c 'import torch'"
+    command = f"{add_venv(ann, TORCH)} -c 'import torch'"
     ann.timeout = 1800
     # uv installs packages without bytecode.
     prepare = "find .venv -name __pycache__ -prune -exec rm -r {} +"

@@ -4,6 +4,9 @@ import sys
 
 PANDAS = ["pandas==2.3.3", "numpy==2.4.6"]
 PACKAGES = [*PANDAS, "scipy==1.17.1", "scikit-learn==1.9.1"]
+TORCH = ["torch==2.16.0"]
+SMALL_SCRIPT = "import json\nprint(json.dumps([1]))\n"
+
 TRAIN = """\
 import os
 

@@ -12,13 +12,28 @@ from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
 
+from lab import Cluster
 from lab.software import copy_file
+from lab.ssh import SSH_CONFIG, start_sshd
 from measurement import Result, compare, seconds_of
-from projects import ONE_THREAD, PACKAGES, TRAIN, add_venv, array_lines
+from projects import (
+    ONE_THREAD,
+    PACKAGES,
+    SMALL_SCRIPT,
+    TORCH,
+    TRAIN,
+    add_venv,
+    array_lines,
+)
 
 CLIENT_PORT = 9001
 WORKER_PORT = 9002
+SSH_PORT = 22
+# Without the option, ssh would take the home from the list of users.
+SSH = "ssh -F $HOME/.ssh/config"
 MB = 1_000_000
+# Bytes per second of 100 Mbit/s.
+HOME_RATE = 12_500_000
 
 
 class Site:
@@ -52,6 +67,27 @@ class Site:
         owner.start("hq", "hq worker start --cpus 2")
         owner.ok("hq worker wait 1")
         return variables
+
+    def start_ssh(self, person):
+        """Lets a person log in to the server. Returns their shell there."""
+        server = self.cluster.server
+        owner = server.shell("ann", "ann")
+        person.ok("mkdir -m 700 ~/.ssh && ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
+        settings = f"HostName {server.address}\nIdentityFile {person.home}/.ssh/id_ed25519\n"
+        person.write({"../.ssh/config": SSH_CONFIG + settings})
+        key = (person.home / ".ssh/id_ed25519.pub").read_text()
+        owner.write({".ssh/authorized_keys": key})
+
+        server.root.ok("mkdir /run/sshd && ssh-keygen -q -t ed25519 -N '' -f ~/host_key")
+        start_sshd(server)
+        self.cluster.laptop.link.forward(SSH_PORT)
+        return owner
+
+    def move_workers_to_server(self):
+        """Leaves only the laptop's link slow, which is the one that rsync and ssh use."""
+        for machine in self.cluster.workers:
+            machine.link.delay = 0
+            machine.link.rate = None
 
     def set_delay(self, seconds):
         self.delay = seconds
@@ -97,7 +133,7 @@ def train(site, installer):
     command = f"{python} train.py"
     cleanup = "rm -f model-*"
     # The environment is stored before a local run has left any bytecode in it.
-    person.ok(f"zg run -- {command}")
+    person.ok(f"zg submit --wait -- {command}")
 
     def run_on_new_worker():
         local = seconds_of(person, command)
@@ -105,12 +141,6 @@ def train(site, installer):
         with site.new_worker() as worker, worker.link.measure() as traffic:
             seconds = seconds_of(person, f"zg run --node {worker.name} -- {command}")
         return seconds, local, traffic.bytes_down / MB, traffic.content_round_trips
-
-    def edit_and_run():
-        person.ok("echo '# one more line' >> small.py")
-        with site.cluster.laptop.link.measure() as traffic:
-            seconds = seconds_of(person, "zg run -- python small.py")
-        return seconds, traffic.round_trips
 
     def measure():
         work = f"6 warm `train.py`, from {installer}"
@@ -120,9 +150,72 @@ def train(site, installer):
         counts = f"{median(megabytes):.0f} MB, {round_trips(trips)}"
         yield Result(f"`train.py` on a new worker, from {installer}", seconds, local, counts=counts)
 
-        if installer == "pip":
-            seconds, trips = site.repeat(edit_and_run)
-            yield Result("edit a line, run it", seconds, counts=round_trips(trips))
+    return measure
+
+
+def rsync_and_run(command, options=""):
+    """Copies the project to the server's home, and runs a command of its venv there."""
+    copy = f'rsync -az -e "{SSH}" {options} ./ server:project'
+    return f"{copy} && {SSH} server 'cd project && .venv/bin/{command}'"
+
+
+def edit(site):
+    person = site.new_person()
+    add_venv(person, PACKAGES)
+    person.write({"small.py": SMALL_SCRIPT})
+    site.start_ssh(person)
+    person.ok(f"{rsync_and_run('python small.py')} && zg submit --wait -- python small.py")
+
+    # A user of rsync would not compare the environment each time.
+    lines = {
+        "rsync": rsync_and_run("python small.py", "--exclude .venv"),
+        "ziggurat": "zg run -- python small.py",
+    }
+    change = "echo '# one more line' >> small.py"
+
+    def count_round_trips():
+        person.ok(change)
+        with site.cluster.laptop.link.measure() as traffic:
+            person.ok(lines["ziggurat"])
+        return [traffic.round_trips]
+
+    def measure():
+        yield compare("edit a line, run it on a distant worker", person, lines, site.rounds, change)
+
+        site.move_workers_to_server()
+        result = compare("edit a line, run it", person, lines, site.rounds, change)
+        result.counts = round_trips(*site.repeat(count_round_trips))
+        yield result
+
+    return measure
+
+
+def first_import(site):
+    installer = site.new_person()
+    add_venv(installer, TORCH, "uv")
+    command = 'python -c "import torch"'
+
+    def run_on_new_cluster():
+        programs, rootless = site.cluster.programs, site.cluster.rootless
+        with Cluster(programs, workers=0, rootless=rootless, delay=0) as cluster:
+            new = Site(cluster, HOME_RATE, 1)
+            person = new.new_person()
+            person.timeout = 1800
+            person.install("cp", "-al", installer.directory / ".venv", ".")
+            person.activate(person.directory / ".venv")
+            new.start_ssh(person)
+
+            new.set_delay(site.delay)
+            new.move_workers_to_server()
+            rsync = seconds_of(person, rsync_and_run(command))
+            with cluster.laptop.link.measure() as traffic:
+                seconds = seconds_of(person, f"zg run -- {command}")
+        return seconds, rsync, traffic.bytes_up / MB
+
+    def measure():
+        seconds, rsync, megabytes = site.repeat(run_on_new_cluster)
+        counts = f"{median(megabytes):.0f} MB"
+        yield Result("first `import torch`, at 100 Mbit/s", seconds, rsync=rsync, counts=counts)
 
     return measure
 
@@ -190,6 +283,8 @@ def cache_hits(site):
 
 ROWS = {
     "cache_hits": cache_hits,
+    "edit": edit,
+    "first_import": first_import,
     "pip": lambda site: train(site, "pip"),
     "uv": lambda site: train(site, "uv"),
     "many_files": many_files,
