@@ -6,6 +6,7 @@ import time
 import pytest
 
 from lab.shell import until
+from lab.software import make_venv
 
 pytestmark = [pytest.mark.slow, pytest.mark.kinds("rootless", "root")]
 
@@ -37,7 +38,7 @@ def cluster(start_cluster, kind):
 @pytest.fixture
 def library(ann):
     """Gives Ann a new venv with a library of 50 MB, and returns the path of that."""
-    ann.ok("python3 -m venv --without-pip .venv")
+    make_venv(ann.directory / ".venv")
     (packages,) = ann.directory.glob(".venv/lib/*/site-packages")
     (packages / "package").mkdir()
     (packages / "package/__init__.py").write_text("VALUE = 1\n")
@@ -140,6 +141,33 @@ def test_a_chunk_fails_if_its_library_changes_before_it_is_stored(cluster, ann, 
 
     assert run.wait(120) != 0
     assert "library.so has changed" in ann.log("run")
+
+
+CATCHING_CALL = """\
+import package, ziggurat
+
+def read(path):
+    try:
+        return len(open(path, "rb").read())
+    except OSError:
+        return "caught"
+
+if __name__ == "__main__":
+    path = package.__path__[0] + "/library.so"
+    with ziggurat.Executor(max_workers=1) as executor:
+        print(executor.submit(abs, -1).result(), flush=True)
+        open(path, "ab").write(b"more")
+        print(executor.submit(read, path).result())
+"""
+
+
+def test_a_call_cannot_catch_the_error_of_a_changed_library(cluster, ann, library):
+    ann.write({"call.py": CATCHING_CALL})
+    cluster.laptop.link.rate = 2 * MB
+
+    ended = ann.run("python call.py")
+    assert ended.code != 0 and ended.output == "1\n", ended
+    assert "library.so has changed" in ended.error
 
 
 def test_resubmit_takes_stored_or_unchanged_files_and_otherwise_refuses(cluster, ann, library):

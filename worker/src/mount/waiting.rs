@@ -25,6 +25,7 @@ impl<R> SharedReply<R> {
 
 trait Failable: Send + Sync {
     fn fail(&self);
+    fn is_open(&self) -> bool;
 }
 
 impl<R: Send> Failable for SharedReply<R> {
@@ -32,6 +33,10 @@ impl<R: Send> Failable for SharedReply<R> {
         if let Some(reply) = self.take() {
             (self.fail)(reply);
         }
+    }
+
+    fn is_open(&self) -> bool {
+        !self.is_taken()
     }
 }
 
@@ -44,7 +49,10 @@ struct WaitingRequest {
 }
 
 #[derive(Default)]
-pub(super) struct WaitingRequests(Mutex<Vec<WaitingRequest>>);
+pub(super) struct WaitingRequests {
+    all: Mutex<Vec<WaitingRequest>>,
+    held: Mutex<Vec<Arc<dyn Failable>>>,
+}
 
 impl WaitingRequests {
     /// Registers a request. `fail` answers it with an error.
@@ -59,7 +67,7 @@ impl WaitingRequests {
             fail,
         });
         let reply = Arc::downgrade(&shared) as Weak<SharedReply<R>>;
-        self.0.lock().push(WaitingRequest {
+        self.all.lock().push(WaitingRequest {
             reader,
             reply,
             is_slow: false,
@@ -67,12 +75,19 @@ impl WaitingRequests {
         shared
     }
 
+    /// Leaves a registered request unanswered until its process is being stopped.
+    pub(super) fn hold<R: Send + 'static>(&self, reply: Arc<SharedReply<R>>) {
+        let mut held = self.held.lock();
+        held.retain(|reply| reply.is_open());
+        held.push(reply);
+    }
+
     /// The processes whose requests were already waiting at the last call of `fail_slow`.
     pub(super) fn slow_readers(&self) -> Vec<u32> {
-        let requests = self.0.lock();
-        let slow = requests
-            .iter()
-            .filter(|request| request.is_slow && request.reply.strong_count() > 0);
+        let requests = self.all.lock();
+        let slow = requests.iter().filter(|request| {
+            request.is_slow && request.reply.upgrade().is_some_and(|reply| reply.is_open())
+        });
         slow.map(|request| request.reader).collect()
     }
 
@@ -80,7 +95,7 @@ impl WaitingRequests {
     /// their process.
     pub(super) fn fail_slow(&self, is_ending: impl Fn(u32) -> bool) {
         let mut slow = Vec::new();
-        self.0.lock().retain_mut(|request| {
+        self.all.lock().retain_mut(|request| {
             let Some(reply) = request.reply.upgrade() else {
                 return false;
             };
