@@ -323,7 +323,8 @@ impl Saved {
             let NodeContent::Known(at) = workspace.content(&node) else {
                 panic!("{:?} is not stored", workspace.path(node.first));
             };
-            let (tree, entry) = (workspace.tree(node.first), workspace.entry(node.first));
+            let tree = workspace.tree(node.first);
+            let entry = workspace.entry(node.first);
             let attributes = (
                 entry.mode(),
                 entry.modified(),
@@ -433,7 +434,8 @@ fn a_damaged_tree_is_not_reused() {
 #[test]
 fn a_listing_stores_only_the_kept_files_and_ranges() {
     let tree = Saved::new("kept=1 other=2 large=0123456789");
-    let (kept, large) = (tree.path("kept"), tree.path("large"));
+    let kept = tree.path("kept");
+    let large = tree.path("large");
     let range = |offset, length| FileRequest::Range {
         path: &large,
         offset,

@@ -47,9 +47,8 @@ impl Names {
         let mut rest = &self.0[..];
         std::iter::from_fn(move || {
             let (length, after) = rest.split_first_chunk()?;
-            let name;
-            (name, rest) = after.split_at_checked(u16::from_le_bytes(*length).into())?;
-            Some(name)
+            rest = after;
+            rest.split_off(..usize::from(u16::from_le_bytes(*length)))
         })
     }
 

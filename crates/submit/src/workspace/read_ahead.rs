@@ -24,9 +24,10 @@ pub(super) fn range_for(wanted: Range<u64>, uploaded: &[Range<u64>], length: u64
 
     let touched = wanted.start / BLOCK_SIZE..wanted.end.div_ceil(BLOCK_SIZE);
     let missing = Vec::from_iter(touched.filter(is_missing));
-    let (Some(&first), Some(&last)) = (missing.first(), missing.last()) else {
+    let Some(&first) = missing.first() else {
         return wanted;
     };
+    let last = missing[missing.len() - 1];
 
     let before = || (0..first).rev();
     let after = || last + 1..length.div_ceil(BLOCK_SIZE);
