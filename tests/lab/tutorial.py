@@ -18,6 +18,8 @@ from .software import REPOSITORY
 
 # The width of the terminal in which transcripts are captured.
 COLUMNS = 100
+# The number of characters by which the cut end of a line may move.
+CUT_SLACK = 6
 
 # The values that differ between two runs in a terminal.
 VARYING = re.compile(
@@ -58,7 +60,7 @@ class Step(NamedTuple):
             shown.sort()
             expected.sort()
 
-        pattern = "".join(r"(.*\n)*" if it == "…" else re.escape(it) + "\n" for it in expected)
+        pattern = "".join(map(pattern_of_line, expected))
         assert re.fullmatch(pattern, "".join(line + "\n" for line in shown)), "\n".join(
             [f"$ {self.command}", *lines, "but the page shows:", self.output]
         )
@@ -76,6 +78,15 @@ class Step(NamedTuple):
         assert re.fullmatch(pattern, plain(printed), re.S), (
             f"$ {self.command}\n{printed}\nbut the page shows:\n{self.output}"
         )
+
+
+def pattern_of_line(line):
+    if line == "…":
+        return r"(.*\n)*"
+    # Where a table cuts its last column depends on the width of the times and sizes before it.
+    if line.endswith("…") and "<varies>" in line:
+        return re.escape(line[:-CUT_SLACK]) + r".*\n"
+    return re.escape(line) + "\n"
 
 
 def plain(text):
