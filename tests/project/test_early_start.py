@@ -144,7 +144,7 @@ def test_a_chunk_fails_if_its_library_changes_before_it_is_stored(cluster, ann, 
 
 
 CATCHING_CALL = """\
-import package, ziggurat
+import package, subprocess, ziggurat
 
 def read(path):
     try:
@@ -156,18 +156,29 @@ if __name__ == "__main__":
     path = package.__path__[0] + "/library.so"
     with ziggurat.Executor(max_workers=1) as executor:
         print(executor.submit(abs, -1).result(), flush=True)
-        open(path, "ab").write(b"more")
+        CHANGE
         print(executor.submit(read, path).result())
 """
 
 
-def test_a_call_cannot_catch_the_error_of_a_changed_library(cluster, ann, library):
-    ann.write({"call.py": CATCHING_CALL})
+@pytest.mark.parametrize(
+    ("change", "cause"),
+    [
+        ('open(path, "ab").write(b"more")', "library.so has changed"),
+        (
+            'subprocess.run(["zg", "allow", "--hide", path], check=True, capture_output=True)',
+            "library.so",
+        ),
+    ],
+    ids=["changed", "hidden"],
+)
+def test_a_call_cannot_catch_the_error_of_an_input(cluster, ann, library, change, cause):
+    ann.write({"call.py": CATCHING_CALL.replace("CHANGE", change)})
     cluster.laptop.link.rate = 2 * MB
 
     ended = ann.run("python call.py")
     assert ended.code != 0 and ended.output == "1\n", ended
-    assert "library.so has changed" in ended.error
+    assert cause in ended.error
 
 
 def test_resubmit_takes_stored_or_unchanged_files_and_otherwise_refuses(cluster, ann, library):

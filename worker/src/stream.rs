@@ -166,7 +166,7 @@ impl StreamState {
     /// Creates a socket pair for a stream, and returns the end for the stream's threads.
     pub(crate) fn connect(&self, stream: StreamId) -> io::Result<RecordSocket> {
         let (of_relay, own) = UnixStream::pair()?;
-        self.order(RelayOrder::SetSocket(stream, of_relay.into()));
+        self.order(RelayOrder::SetSocket(stream, Arc::new(of_relay.into())));
         Ok(RecordSocket::new(own))
     }
 

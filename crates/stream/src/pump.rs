@@ -61,7 +61,7 @@ struct Stream {
 }
 
 struct LocalSocket {
-    fd: OwnedFd,
+    fd: Arc<OwnedFd>,
     /// False from the time a read would block until the next epoll event.
     is_readable: bool,
     /// True once the stream's user no longer accepts bytes.
@@ -129,7 +129,7 @@ impl Pump {
     }
 
     /// Connects a stream to one end of a pair of Unix sockets.
-    pub fn set_socket(&mut self, id: StreamId, fd: OwnedFd) {
+    pub fn set_socket(&mut self, id: StreamId, fd: Arc<OwnedFd>) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };

@@ -14,14 +14,16 @@ mod read_pins;
 mod traced;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
 use content::{BlockState, Cached, FetchError, Fetching, NeededData, Observation, Wanted};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use rustix::net::{Shutdown, shutdown};
 use sandbox::{Ancestry, is_ending, origin_of};
 use wire::limit::BLOCK_SIZE;
 use wire::record::InputCounts;
@@ -107,6 +109,8 @@ pub(super) struct FileServer<K: Kernel> {
     read_timeout: Duration,
     /// The misses since the last turn of the worker's loop, oldest first.
     pub(super) missed: Mutex<Vec<Miss>>,
+    /// See `Mount::end_calls_at_miss`, by slot process.
+    pub(super) call_sockets: Mutex<BTreeMap<u32, Weak<OwnedFd>>>,
     /// The threads that read the worker's own directories.
     machine_readers: ThreadPool,
     waiting: WaitingRequests,
@@ -186,6 +190,7 @@ impl<K: Kernel> FileServer<K> {
             fetcher,
             read_timeout,
             missed: Mutex::default(),
+            call_sockets: Mutex::default(),
             machine_readers: ThreadPool::new("machine"),
             waiting: WaitingRequests::default(),
             evictions: AtomicU64::new(0),
@@ -233,6 +238,13 @@ impl<K: Kernel> FileServer<K> {
         let mut missed = self.missed.lock();
         let at = sandbox::boot_time_us();
         for who in affected {
+            if let Missed::Process(slot) = who
+                && let Some(socket) = self.call_sockets.lock().get(&slot).and_then(Weak::upgrade)
+            {
+                // This fails only if the socket is no longer connected.
+                let _ = shutdown(socket, Shutdown::Both);
+            }
+
             let error = error.clone();
             missed.push(Miss { who, at, error });
         }

@@ -11,8 +11,9 @@
 //! for that mount, so it needs no watchdog.
 
 use std::collections::BTreeSet;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread;
 
 use content::workspace::Workspace;
@@ -131,6 +132,14 @@ impl Mount {
     /// since the last call. Each is recorded before its program receives the error.
     pub fn take_missed(&self) -> Vec<Miss> {
         std::mem::take(&mut self.server.missed.lock())
+    }
+
+    /// Shuts the socket of an executor's process down before a program of its slot receives an error
+    /// for an input. A call could catch that error, and its result would leave before the run is stopped.
+    pub fn end_calls_at_miss(&self, slot_process: u32, socket: Weak<OwnedFd>) {
+        let mut sockets = self.server.call_sockets.lock();
+        sockets.retain(|_, socket| socket.strong_count() > 0);
+        sockets.insert(slot_process, socket);
     }
 
     /// Fails the reads that are waiting for storage although their programs are being stopped:

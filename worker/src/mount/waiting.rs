@@ -25,7 +25,6 @@ impl<R> SharedReply<R> {
 
 trait Failable: Send + Sync {
     fn fail(&self);
-    fn is_open(&self) -> bool;
 }
 
 impl<R: Send> Failable for SharedReply<R> {
@@ -33,10 +32,6 @@ impl<R: Send> Failable for SharedReply<R> {
         if let Some(reply) = self.take() {
             (self.fail)(reply);
         }
-    }
-
-    fn is_open(&self) -> bool {
-        !self.is_taken()
     }
 }
 
@@ -49,10 +44,7 @@ struct WaitingRequest {
 }
 
 #[derive(Default)]
-pub(super) struct WaitingRequests {
-    all: Mutex<Vec<WaitingRequest>>,
-    held: Mutex<Vec<Arc<dyn Failable>>>,
-}
+pub(super) struct WaitingRequests(Mutex<Vec<WaitingRequest>>);
 
 impl WaitingRequests {
     /// Registers a request. `fail` answers it with an error.
@@ -67,7 +59,7 @@ impl WaitingRequests {
             fail,
         });
         let reply = Arc::downgrade(&shared) as Weak<SharedReply<R>>;
-        self.all.lock().push(WaitingRequest {
+        self.0.lock().push(WaitingRequest {
             reader,
             reply,
             is_slow: false,
@@ -75,19 +67,12 @@ impl WaitingRequests {
         shared
     }
 
-    /// Leaves a registered request unanswered until its process is being stopped.
-    pub(super) fn hold<R: Send + 'static>(&self, reply: Arc<SharedReply<R>>) {
-        let mut held = self.held.lock();
-        held.retain(|reply| reply.is_open());
-        held.push(reply);
-    }
-
     /// The processes whose requests were already waiting at the last call of `fail_slow`.
     pub(super) fn slow_readers(&self) -> Vec<u32> {
-        let requests = self.all.lock();
-        let slow = requests.iter().filter(|request| {
-            request.is_slow && request.reply.upgrade().is_some_and(|reply| reply.is_open())
-        });
+        let requests = self.0.lock();
+        let slow = requests
+            .iter()
+            .filter(|request| request.is_slow && request.reply.strong_count() > 0);
         slow.map(|request| request.reader).collect()
     }
 
@@ -95,7 +80,7 @@ impl WaitingRequests {
     /// their process.
     pub(super) fn fail_slow(&self, is_ending: impl Fn(u32) -> bool) {
         let mut slow = Vec::new();
-        self.all.lock().retain_mut(|request| {
+        self.0.lock().retain_mut(|request| {
             let Some(reply) = request.reply.upgrade() else {
                 return false;
             };

@@ -116,8 +116,6 @@ pub struct MountedWorkspace {
     pub(super) source: Box<dyn WorkspaceSource>,
     /// A run waits for an upload for as long as it has already run, but at least this long.
     pub(super) patience_min: Duration,
-    /// True if a client gets answers from a run before that has ended.
-    pub(super) is_streamed: bool,
     pub(super) waiting: Mutex<WaitingUses>,
     pub(super) has_new: Condvar,
     hidden: Mutex<BTreeSet<PathBuf>>,
@@ -140,14 +138,12 @@ impl MountedWorkspace {
         spec: JobWorkspace,
         source: Box<dyn WorkspaceSource>,
         patience_min: Duration,
-        is_streamed: bool,
     ) -> Self {
         Self {
             job,
             spec,
             source,
             patience_min,
-            is_streamed,
             waiting: Mutex::default(),
             has_new: Condvar::new(),
             hidden: Mutex::default(),

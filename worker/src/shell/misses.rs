@@ -5,6 +5,7 @@
 
 use sandbox::{SlotEvent, SlotReport};
 use wire::JobId;
+use wire::stream::ClientStdin;
 
 use super::Shell;
 use crate::ShellError;
@@ -121,10 +122,11 @@ impl Shell {
         let run = current.run.id;
         let by = miss.error.kind;
         let has_workspace = current.run.job.spec.project.workspace.is_some();
+        let has_calls = current.run.client_stdin() == ClientStdin::Socket;
         self.step(Event::Disturbed { run, by })?;
 
-        // The program may swallow the error, and then wait for one file after another.
-        if has_workspace && by != Disturbance::Temporary {
+        // The program may swallow the error, and then answer calls, or wait for one file after another.
+        if has_calls || has_workspace && by != Disturbance::Temporary {
             self.step(Event::Abandoned { run })?;
         }
         Ok(())

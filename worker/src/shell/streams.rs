@@ -2,6 +2,7 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use sandbox::WORKER_NAME;
 use wire::stream::{ClientStdin, SessionCommand, StreamPurpose};
@@ -102,7 +103,7 @@ impl Shell {
         &self,
         run: u64,
         stream: StreamId,
-        take: fn(&RunStreams) -> Option<OwnedFd>,
+        take: fn(&RunStreams) -> Option<Arc<OwnedFd>>,
     ) -> io::Result<()> {
         match self.streams.runs.get(&run).and_then(take) {
             Some(socket) => self.streams.order(RelayOrder::SetSocket(stream, socket)),
@@ -173,7 +174,15 @@ impl Shell {
             let _ = reporter.send(StreamReport::StdinFailed { run });
         };
         match RunStdin::start(files, client_stdin, has_engine, client_timeout, on_failure) {
-            Ok(stdin) => streams.stdin = Some(stdin),
+            Ok(stdin) => {
+                if client_stdin == ClientStdin::Socket
+                    && let Some(mount) = &self.inputs.mount
+                    && let Some(link) = &self.runs.slots.at(slot).link
+                {
+                    mount.end_calls_at_miss(link.pid(), stdin.socket.downgrade());
+                }
+                streams.stdin = Some(stdin);
+            }
             // The program may have seen the end of its input.
             Err(error) => {
                 tracing::error!(run, %error, "cannot connect the standard input of a run");

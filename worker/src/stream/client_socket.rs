@@ -2,7 +2,7 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use node::channel::{self, Sender};
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::spawn;
 
 pub(crate) struct ClientSocket {
-    socket: Arc<Mutex<Option<OwnedFd>>>,
+    socket: Arc<Mutex<Option<Arc<OwnedFd>>>>,
     attached: Sender<()>,
 }
 
@@ -19,7 +19,7 @@ impl ClientSocket {
     /// Closes the socket unless it is taken within `timeout`.
     pub(crate) fn new(socket: OwnedFd, timeout: Duration) -> io::Result<Self> {
         let (attached, client) = channel::unbounded();
-        let socket = Arc::new(Mutex::new(Some(socket)));
+        let socket = Arc::new(Mutex::new(Some(Arc::new(socket))));
 
         let unattached = socket.clone();
         spawn("client-socket", move || {
@@ -30,8 +30,13 @@ impl ClientSocket {
         Ok(Self { socket, attached })
     }
 
+    /// A reference that does not keep the socket open.
+    pub(crate) fn downgrade(&self) -> Weak<OwnedFd> {
+        self.socket.lock().as_ref().map_or_default(Arc::downgrade)
+    }
+
     /// Returns `None` if the client comes too late, or for the second time.
-    pub(crate) fn take(&self) -> Option<OwnedFd> {
+    pub(crate) fn take(&self) -> Option<Arc<OwnedFd>> {
         let socket = self.socket.lock().take();
         let _ = self.attached.send(());
         socket

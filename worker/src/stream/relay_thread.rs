@@ -4,6 +4,7 @@
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 
 use content::LocalIdentity;
 use node::channel::{self, Receiver, Sender};
@@ -18,7 +19,7 @@ const MESSAGES_PER_TURN_MAX: usize = 256;
 pub(crate) enum RelayOrder {
     Add(StreamId, StreamSettings),
     SetRelay(StreamId, RelayAddress),
-    SetSocket(StreamId, OwnedFd),
+    SetSocket(StreamId, Arc<OwnedFd>),
     Abort(StreamId),
 }
 

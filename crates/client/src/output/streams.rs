@@ -460,7 +460,7 @@ impl Router {
                 token: Arc::default(),
             };
             self.pump.add(id, settings, now);
-            self.pump.set_socket(id, of_pump.into());
+            self.pump.set_socket(id, Arc::new(of_pump.into()));
 
             Opened::Stream(ChunkStream {
                 socket,

@@ -158,15 +158,6 @@ impl<K: Kernel> FileServer<K> {
                 waiting_use.then.take()?(Err(libc::EIO));
                 return None;
             }
-            // A call could catch the error, and return a wrong value before its run is stopped.
-            NodeContent::Changed
-                if workspace.is_streamed
-                    && let Ancestry::Child(slot) = origin_of(waiting_use.reader) =>
-            {
-                self.note_missed([Missed::Process(slot)], &workspace.changed(&path));
-                self.waiting.hold(waiting_use.then);
-                return None;
-            }
             NodeContent::Changed => workspace.changed(&path),
             NodeContent::Pending | NodeContent::Known(_) => {
                 if !fetched.is_some_and(|fetched| is_overdue(&workspace, &waiting_use, fetched)) {

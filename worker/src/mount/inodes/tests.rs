@@ -589,7 +589,6 @@ fn an_unlisted_directory_with_an_input_still_gets_its_names_from_uploads() {
         spec,
         Box::new(NoSource),
         wire::Duration::ZERO,
-        false,
     ));
     let workspace = PublishedInput {
         path: "w".into(),

@@ -73,9 +73,8 @@ impl Workspaces {
                 layers: self.layers.clone(),
                 job: job.clone(),
             });
-            let is_streamed = job.spec.inputs.client_stdin.is_streamed();
             // To hold a run would end its terminal or its calls, which wait longer for their client.
-            let patience_min = if is_streamed {
+            let patience_min = if job.spec.inputs.client_stdin.is_streamed() {
                 PATIENCE_MIN.max(self.client_timeout)
             } else {
                 PATIENCE_MIN
@@ -85,7 +84,6 @@ impl Workspaces {
                 spec.clone(),
                 source,
                 patience_min,
-                is_streamed,
             )));
 
             if let Some(hints) = &self.read_hints {
