@@ -29,7 +29,7 @@ use crate::tree::{
     CacheFile, Difference, FileSet, HashIndex, LocalTree, SavedTree, parts_of, put_changes,
     put_trees,
 };
-use crate::workspace::background::ListedEnvironment;
+use crate::workspace::background::{ListedEnvironment, pause_uploads};
 use crate::workspace::environment_layer::PartialUploads;
 
 /// Maximum number of entries in a layer of edits. A layer with no more than that is stored whole.
@@ -289,6 +289,11 @@ impl StagedTrees {
         if !is_optimistic {
             self.rebuild_missing(connection)?;
         }
+
+        let environment = self.sets.iter().find(|set| {
+            set.selected.environment.is_some() && matches!(set.content, Content::Built { .. })
+        });
+        let _pause = environment.map(|set| pause_uploads(set.staging.computer));
 
         let compiled =
             self.compile_during(notes, |trees| trees.put(connection, notes, is_optimistic))?;

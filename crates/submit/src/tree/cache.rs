@@ -1,7 +1,7 @@
 //! The user's cache directory. Its files may be lost or unwritable at any time, which only makes
 //! later commands slower.
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -40,6 +40,16 @@ impl CacheFile {
             bytes.extend(hash_bytes(&bytes).0);
             let _ = replace_cached(path, &bytes);
         }
+    }
+
+    /// Opens a file that has no content, and serves only as a lock.
+    pub(crate) fn open_lock(&self) -> Option<File> {
+        File::options()
+            .read(true)
+            .append(true)
+            .create(true)
+            .open(self.0.as_ref()?)
+            .ok()
     }
 
     pub(crate) fn remove(&self) {

@@ -1,9 +1,10 @@
 //! Uploads whole environments in the background, after their jobs have started.
 //!
 //! Each upload is a record in the user's home until it is done, so it survives the process that runs
-//! it (`agent.rs`). It pauses while that process serves file requests.
+//! it (`agent.rs`). It pauses while that process serves file requests, and while a command stores an
+//! environment, which is often the same one.
 
-use std::fs;
+use std::fs::{self, File, TryLockError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
@@ -20,7 +21,7 @@ use wire::{ErrorCode, FileId, Hash, JobId, WallTime};
 use super::environment_layer::{EnvironmentLayer, PartialUploads, is_completed_by};
 use super::places::records_directory;
 use super::records::{self, computer_id, short};
-use crate::tree::{FileSet, HashIndex, LocalTree, put_tree};
+use crate::tree::{CacheFile, FileSet, HashIndex, LocalTree, put_tree};
 
 /// The subdirectory of the records that has the uploads.
 const UPLOADS: &str = "uploads";
@@ -131,6 +132,15 @@ impl ListedEnvironment {
     }
 }
 
+/// Pauses the uploads of this computer until the result is dropped.
+pub(crate) fn pause_uploads(computer: Hash) -> Option<File> {
+    pause_lock(computer).filter(|file| file.lock_shared().is_ok())
+}
+
+fn pause_lock(computer: Hash) -> Option<File> {
+    CacheFile::new("uploading", &computer.0).open_lock()
+}
+
 /// The layer that this computer has stored for a listed environment.
 pub(super) fn stored_layer(computer: Hash, listing: FileId) -> Option<FileId> {
     let outcome: Outcome = records::load(&outcome_name(computer, &listing.to_string()))?;
@@ -178,6 +188,11 @@ impl Uploader {
     /// Starts the thread if it is needed. Returns true while there are uploads.
     pub(super) fn poll(&mut self, cluster: &Cluster) -> bool {
         self.thread.take_if(|thread| thread.is_finished());
+        let is_locked = |file: File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+        if self.thread.is_some() && pause_lock(self.computer).is_some_and(is_locked) {
+            self.pause();
+        }
+
         if self.thread.is_none() && self.has_records() {
             self.pause();
 

@@ -70,6 +70,10 @@ impl Compilation {
             modules,
         } in &self.0
         {
+            // If a background upload is compiling, little is left to do after it.
+            let lock = CacheFile::new("compiling", path.as_os_str().as_bytes()).open_lock();
+            let _lock = lock.filter(|file| file.lock().is_ok());
+
             let compiled = run(python, path, modules);
             // Some modules never compile. They are tried again only when the packages change.
             record_of(path).write(state_of(path));
