@@ -34,7 +34,7 @@ use crate::{Expected, Outline, OutlineError, blocks, hash_bytes, outline_file};
 const BLOCK: u64 = BLOCK_SIZE as u64;
 /// Files below this size are copied instead of borrowed, because a copy survives when the lender
 /// deletes its file.
-const BORROWED_SIZE_MIN: u64 = 8 * BLOCK;
+const BORROWED_SIZE_MIN: u64 = 2 * BLOCK;
 /// Maximum number of files that a cache keeps open for later reads. A job may have 10,000 inputs,
 /// more than a process may open.
 const OPEN_FILES_MAX: usize = 256;
