@@ -5,13 +5,16 @@
 //! The range of `PATH` that begins at `OFFSET` is the entry `/.zg/PATH/OFFSET`. Programs never see
 //! these entries, because `/.zg` is hidden.
 
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use wire::EntryKind;
+use wire::{EntryKind, Hash};
 
-use crate::tree::EntryState;
-use crate::workspace::{LayerEntry, Workspace};
+use crate::hash_bytes;
+use crate::tree::{EntryState, Tree};
+use crate::workspace::LayerEntry;
 
 /// The hidden directory that contains all ranges.
 pub const DIRECTORY: &str = "/.zg";
@@ -25,6 +28,11 @@ pub struct UploadedRange {
     pub bytes: Range<u64>,
     pub entry: LayerEntry,
 }
+
+/// The ranges of each file. A key is a hash of the path, since the paths of a malicious layer could
+/// be far larger than the layer.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RangeIndex(BTreeMap<Hash, Vec<UploadedRange>>);
 
 impl UploadedRange {
     pub fn covers(&self, bytes: &Range<u64>) -> bool {
@@ -42,29 +50,37 @@ pub fn file_of(entry: &Path) -> Option<PathBuf> {
     Some(Path::new("/").join(entry.strip_prefix(DIRECTORY).ok()?.parent()?))
 }
 
-impl<B: AsRef<[u8]>> Workspace<B> {
-    /// The stored ranges of the file at a real path, in the order of their layers.
-    pub fn ranges_of(&self, path: &Path) -> Vec<UploadedRange> {
-        let directory = directory_of(path);
+impl RangeIndex {
+    /// Adds the ranges of the layer with this number.
+    pub(crate) fn add<B: AsRef<[u8]>>(&mut self, layer: usize, tree: &Tree<B>) {
+        let top = tree.find_path(DIRECTORY);
+        let mut open = Vec::from_iter(top.map(|top| (top, Hash::default())));
 
-        let mut ranges = Vec::new();
-        for (layer, tree) in self.layers().enumerate() {
-            let Some(found) = tree.find_path(&directory) else {
-                continue;
-            };
-            for position in tree.children(&tree.entries()[found]) {
+        while let Some((directory, key)) = open.pop() {
+            for position in tree.children(&tree.entries()[directory]) {
                 let entry = &tree.entries()[position];
-                let name = str::from_utf8(tree.name(entry)).unwrap_or_default();
-                if let Ok(start) = name.parse::<u64>()
-                    && (entry.kind(), entry.state()) == (EntryKind::File, EntryState::Present)
+                let name = tree.name(entry);
+                if entry.kind() == EntryKind::Directory {
+                    open.push((position, key_below(key, name)));
+                } else if (entry.kind(), entry.state()) == (EntryKind::File, EntryState::Present)
+                    && let Ok(start) = str::from_utf8(name).unwrap_or_default().parse::<u64>()
                 {
-                    ranges.push(UploadedRange {
+                    self.0.entry(key).or_default().push(UploadedRange {
                         bytes: start..start.saturating_add(entry.length()),
                         entry: LayerEntry { layer, position },
                     });
                 }
             }
         }
-        ranges
     }
+
+    pub(crate) fn of(&self, path: &Path) -> &[UploadedRange] {
+        let names = path.iter().skip(1).map(OsStr::as_encoded_bytes);
+        let key = names.fold(Hash::default(), key_below);
+        self.0.get(&key).map_or(&[], Vec::as_slice)
+    }
+}
+
+fn key_below(directory: Hash, name: &[u8]) -> Hash {
+    hash_bytes(&[&directory.0, name].concat())
 }

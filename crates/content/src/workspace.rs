@@ -15,6 +15,7 @@ use node::path_walk::PathWalk;
 use wire::EntryKind;
 use wire::path::as_path;
 
+use crate::ranges::{RangeIndex, UploadedRange};
 use crate::tree::{Entry, EntryState, Tree, TreeFile, TreeWriter};
 
 /// The entries by which a venv and a conda environment are recognized.
@@ -24,6 +25,7 @@ pub const ENVIRONMENT_MARKS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
 #[derive(Clone, Debug)]
 pub struct Workspace<B = Vec<u8>> {
     layers: Vec<Layer<B>>,
+    ranges: RangeIndex,
 }
 
 #[derive(Clone, Debug)]
@@ -90,7 +92,10 @@ pub enum CopyChoice {
 
 impl<B> Default for Workspace<B> {
     fn default() -> Self {
-        Self { layers: Vec::new() }
+        Self {
+            layers: Vec::new(),
+            ranges: RangeIndex::default(),
+        }
     }
 }
 
@@ -102,6 +107,8 @@ impl<B: AsRef<[u8]>> Workspace<B> {
             parents[tree.children(entry)].fill(position as u32);
         }
         let parents = parents.into();
+
+        self.ranges.add(self.layers.len(), &tree);
         self.layers.push(Layer { tree, parents });
     }
 
@@ -115,6 +122,11 @@ impl<B: AsRef<[u8]>> Workspace<B> {
 
     pub fn entry(&self, at: LayerEntry) -> &Entry {
         &self.tree(at).entries()[at.position]
+    }
+
+    /// The stored ranges of the file at a real path, in the order of their layers.
+    pub fn ranges_of(&self, path: &Path) -> &[UploadedRange] {
+        self.ranges.of(path)
     }
 
     /// Returns the absolute path of an entry.

@@ -462,9 +462,10 @@ fn a_listing_stores_only_the_kept_files_and_ranges() {
         [true, false, false]
     );
 
-    let ranges = workspace.ranges_of(&large).into_iter();
-    let ranges =
-        Vec::from_iter(ranges.map(|range| (range.bytes, workspace.entry(range.entry).hash())));
+    let ranges = workspace.ranges_of(&large).iter();
+    let ranges = Vec::from_iter(
+        ranges.map(|range| (range.bytes.clone(), workspace.entry(range.entry).hash())),
+    );
     assert_eq!(
         ranges,
         [(2..5, hash_bytes(b"234")), (8..10, hash_bytes(b"89"))]

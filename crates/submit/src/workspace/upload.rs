@@ -16,6 +16,7 @@ use client::request::Text;
 use content::ranges;
 use content::tree::EntryState;
 use content::workspace::{Found, NodeContent, Workspace};
+use wire::path::as_path;
 use wire::workspace::{FileRequest, JobWorkspace};
 use wire::{EntryKind, JobId};
 
@@ -172,8 +173,8 @@ impl<'a> Upload<'a> {
         };
         let status = self.scan[id].metadata;
 
-        let stored = self.job.workspace.ranges_of(path).into_iter();
-        let mut uploaded = Vec::from_iter(stored.map(|range| range.bytes));
+        let stored = self.job.workspace.ranges_of(path).iter();
+        let mut uploaded = Vec::from_iter(stored.map(|range| range.bytes.clone()));
         let wanted = match request {
             FileRequest::Range { offset, length, .. } => {
                 offset..status.len().min(offset.saturating_add(length.into()))
@@ -300,7 +301,7 @@ impl<'a> Upload<'a> {
 
         if self.store(id) {
             if self.is_listed(path) {
-                self.add_similar(id);
+                self.add_similar(path);
             } else {
                 self.add_surroundings(id, true);
             }
@@ -421,39 +422,56 @@ impl<'a> Upload<'a> {
 
     /// Adds the small files of a listed environment that are nearest to one of them, and have its
     /// extension. A program that imports a module will import others, but reads no header file.
-    fn add_similar(&mut self, file: EntryId) {
-        let extension = self.scan[file].path.extension().map(OsStr::to_owned);
-        self.budget.bytes = self
-            .budget
-            .bytes
-            .min(BUDGET_MIN.bytes << LISTED_DOUBLINGS_MAX);
-        self.budget.entries = self
-            .budget
+    fn add_similar(&mut self, file: &Path) {
+        let limit = &mut self.budget;
+        limit.bytes = limit.bytes.min(BUDGET_MIN.bytes << LISTED_DOUBLINGS_MAX);
+        limit.entries = limit
             .entries
             .min(BUDGET_MIN.entries << LISTED_DOUBLINGS_MAX);
 
         let mut done = file;
-        while self.is_listed(&self.scan[self.scan[done].parent].path) {
-            let top = self.scan[done].parent;
-            let mut open = VecDeque::from([top]);
-            while let Some(id) = open.pop_front() {
-                if self.budget.entries == 0 {
-                    return;
+        while let Some(top) = done.parent().filter(|top| self.is_listed(top))
+            && self.add_similar_below(top, done, file.extension())
+        {
+            done = top;
+        }
+    }
+
+    /// Walks the job's listing below `top`, apart from `done`. Returns false once the budget is used up.
+    fn add_similar_below(&mut self, top: &Path, done: &Path, extension: Option<&OsStr>) -> bool {
+        let workspace = &self.job.workspace;
+        let mut open = VecDeque::from_iter(
+            workspace
+                .find(top)
+                .node()
+                .map(|node| (top.to_owned(), node)),
+        );
+
+        while let Some((directory, node)) = open.pop_front() {
+            for (_, name, child) in workspace.children(&node, 0) {
+                let entry = workspace.entry(child.first);
+                let is_directory = entry.kind() == EntryKind::Directory;
+                let name = as_path(name);
+                let is_similar = name.extension() == extension && entry.length() <= SMALL_SIZE_MAX;
+                if !is_directory && !is_similar {
+                    continue;
                 }
 
-                let entry = &self.scan[id];
-                if entry.metadata.is_dir() && id != done {
-                    self.budget.entries -= 1;
-                    open.extend(self.scan.children(id).unwrap_or_default());
-                } else if entry.path.extension() == extension.as_deref()
-                    && entry.metadata.len() <= SMALL_SIZE_MAX
-                {
-                    self.budget.entries -= 1;
+                let is_wanted = !is_directory && workspace.content(&child) == NodeContent::Pending;
+                if self.budget.entries == 0 || is_wanted && entry.length() > self.budget.bytes {
+                    return false;
+                }
+                self.budget.entries -= 1;
+
+                let path = directory.join(name);
+                if is_directory && path != done {
+                    open.push_back((path, child));
+                } else if is_wanted && let Some(id) = self.find(&path) {
                     self.store_if_missing(id);
                 }
             }
-            done = top;
         }
+        true
     }
 
     fn store_if_missing(&mut self, file: EntryId) {

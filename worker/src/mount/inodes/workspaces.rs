@@ -233,7 +233,7 @@ impl WorkspaceInodes {
         for range in self.workspace.ranges_of(path) {
             let layer = &self.layers[range.entry.layer].tree;
             let content = layer.content(self.workspace.entry(range.entry));
-            ranges.push((range, content));
+            ranges.push((range.clone(), content));
         }
         ranges
     }
