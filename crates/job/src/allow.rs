@@ -2,6 +2,7 @@
 //! private.
 
 use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use wire::bytes_text;
@@ -95,6 +96,10 @@ pub fn looks_private(file: &Path) -> bool {
 /// Returns the directory of git's objects that a path is in, or that it is. Its files have the
 /// repository's history, and never change once they exist.
 pub fn git_objects_of(path: &Path) -> Option<&Path> {
+    // Most paths lie in no repository, and splitting them into ancestors is slow.
+    let mut names = path.as_os_str().as_bytes().split(|byte| *byte == b'/');
+    names.find(|name| is_repository(OsStr::from_bytes(name)))?;
+
     let is_objects = |above: &&Path| {
         (above.ends_with("objects") || above.ends_with("lfs")) && above.iter().any(is_repository)
     };

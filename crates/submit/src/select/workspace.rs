@@ -313,6 +313,20 @@ impl WorkspaceSelector<'_> {
         home.filter(|home| self.kinds.of(home) == Some(PathKind::Workspace))
     }
 
+    /// The directories of the private home in which the built-in rules name paths.
+    fn rule_directories(&self) -> BTreeSet<PathBuf> {
+        let Some(home) = self.private_home() else {
+            return BTreeSet::new();
+        };
+        let parents = shipped_rules()
+            .into_iter()
+            .filter_map(|(_, inner)| inner.parent());
+        BTreeSet::from_iter(parents)
+            .into_iter()
+            .map(|parent| home.join(parent).iter().collect())
+            .collect()
+    }
+
     fn add_layer(&mut self, kind: LayerKind, root: &Path, title: Option<String>) -> usize {
         self.layers.push(SelectedTree {
             path: InputRole::Layer(kind).path(),
@@ -338,6 +352,10 @@ impl WorkspaceSelector<'_> {
 
     /// Follows a path, and returns its entry if that is in the workspace.
     fn follow(&mut self, path: &Path) -> Option<EntryId> {
+        if self.scan.lacks(path) {
+            return None;
+        }
+
         let real = self.scan.policy.mounts.real_path(path)?;
         let found = self.contains(&real).then(|| self.scan.follow(path).ok())?;
         found.filter(|id| !self.scan[*id].is_hidden && self.contains(&self.scan[*id].path))
@@ -380,11 +398,13 @@ impl WorkspaceSelector<'_> {
                 .iter()
                 .map(|mount| mount.path.to_path_buf()),
         );
-        if let Some(home) = self.private_home() {
-            targets.extend(shipped_rules().iter().map(|(_, inner)| home.join(inner)));
-        }
-        let parents: BTreeSet<&Path> = targets.iter().filter_map(|it| it.parent()).collect();
-        for parent in parents {
+        let mut parents = self.rule_directories();
+        parents.extend(
+            targets
+                .iter()
+                .filter_map(|target| Some(target.parent()?.to_owned())),
+        );
+        for parent in &parents {
             self.list(parent);
             // Where a listing needs consent, the worker must still know the way.
             for above in parent.ancestors() {
@@ -515,6 +535,7 @@ impl WorkspaceSelector<'_> {
         }
 
         self.add_trees(placed)?;
+        self.scan.discard();
         Ok(self.selection)
     }
 

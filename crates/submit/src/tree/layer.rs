@@ -70,10 +70,19 @@ impl FileSet {
         directory: &Path,
         files: impl Iterator<Item = (&'a [u8], &'a Path, FileStatus, EntryState)>,
     ) {
+        let files = files.map(|(name, path, status, state)| {
+            (
+                name.to_vec(),
+                SetEntry::File(SetFile::in_layer(path, status, state)),
+            )
+        });
+
+        // A map is built faster at once, and takes half the memory.
         let children = &mut self.pass(directory).children;
-        for (name, path, status, state) in files {
-            let file = SetFile::in_layer(path, status, state);
-            children.insert(name.to_vec(), SetEntry::File(file));
+        if children.is_empty() {
+            *children = files.collect();
+        } else {
+            children.extend(files);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Git support for workspaces: finds the tracked files, and removes credentials from git's
 //! configuration.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, OsStr};
 use std::hash::{Hash, Hasher};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
@@ -193,7 +193,10 @@ pub(crate) fn is_in_objects(path: &Path) -> bool {
 }
 
 pub(crate) fn is_configuration(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default();
+    // This runs for each stored file, and `Path::file_name` is slower.
+    let mut names = path.as_os_str().as_bytes().rsplit(|byte| *byte == b'/');
+    let name = OsStr::from_bytes(names.next().unwrap_or_default());
+
     let is_of_repository = (name == "config" || name == "config.worktree")
         && path.iter().any(|name| is_repository(name) || name == "git");
     is_of_repository || CONFIGURATIONS.iter().any(|known| name == *known)

@@ -8,6 +8,8 @@ use rayon::{ThreadPool, ThreadPoolBuilder};
 
 /// A login node has many CPUs, but also many users.
 const THREADS_MAX: usize = 8;
+/// Fewer items are freed in less time than it takes to wake a thread.
+const FREED_ITEMS_MIN: usize = 5_000;
 
 /// `None` if the user may not start more threads. The global pool of `rayon` would panic then.
 static POOL: LazyLock<Option<ThreadPool>> = LazyLock::new(|| {
@@ -15,6 +17,15 @@ static POOL: LazyLock<Option<ThreadPool>> = LazyLock::new(|| {
     let builder = ThreadPoolBuilder::new().num_threads(cpus.min(THREADS_MAX));
     builder.build().ok()
 });
+
+/// Frees many items on another thread, since that takes milliseconds.
+pub(super) fn free<T: Send + 'static>(items: Vec<T>) {
+    if items.len() >= FREED_ITEMS_MIN
+        && let Some(pool) = &*POOL
+    {
+        pool.spawn(|| drop(items));
+    }
+}
 
 /// Maps items, and keeps their order. Each thread gets at least `per_thread_min` items, so a short
 /// list starts no thread.

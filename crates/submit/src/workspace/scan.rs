@@ -420,6 +420,21 @@ impl<'a> Scan<'a> {
         })
     }
 
+    /// True if the directories that were read show that an absolute path does not exist.
+    pub(crate) fn lacks(&self, path: &Path) -> bool {
+        let mut at = ROOT;
+        for component in path.components().skip(1) {
+            let Component::Normal(name) = component else {
+                return false;
+            };
+            match self.search(at, name.as_bytes()) {
+                Ok(position) => at = self[at].children[position],
+                Err(_) => return self[at].has_all_children,
+            }
+        }
+        false
+    }
+
     /// Finds a real path, or else the last directory above it that can be found.
     pub(crate) fn nearest(&mut self, path: &Path) -> EntryId {
         path.ancestors()
@@ -574,6 +589,11 @@ impl<'a> Scan<'a> {
             }
         }
         Ok(sets)
+    }
+
+    /// Drops the scan without waiting for its memory to be freed.
+    pub(crate) fn discard(self) {
+        parallel::free(self.entries);
     }
 
     /// Adds regular files of one directory to a layer.

@@ -302,6 +302,13 @@ impl WorkspaceSelector<'_> {
             return;
         };
 
+        // Few of these paths exist, which a listing shows without a lookup for each.
+        for directory in self.rule_directories() {
+            if let Some(id) = self.follow(&directory) {
+                self.scan.children(id);
+            }
+        }
+
         let layer = self.add_layer(LayerKind::Settings, home, None);
         for (_, inner) in shipped_rules().iter().filter(|it| it.0 == Rule::Send) {
             let path = home.join(inner);
