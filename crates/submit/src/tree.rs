@@ -29,6 +29,7 @@ pub(crate) use cache::{CacheFile, cache_directory, replace_cached};
 pub use hash_index::HashIndex;
 pub(crate) use hash_index::{FileStamp, ResultDirectories};
 pub(crate) use ignore_files::{GIT_IGNORE, IgnoreFiles, ZG_IGNORE};
+pub(crate) use layer::DirectoryFiles;
 use pack::Contents;
 pub(crate) use reuse::{Difference, SavedTree};
 pub use status::FileStatus;

@@ -4,7 +4,7 @@
 //! A layer guarantees that each file has the size and modification time of its entry. A file that
 //! changes while it is read is therefore copied, and the layer describes the copy.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::{File, Metadata};
 use std::io::{self, Read};
 use std::ops::Range;
@@ -21,6 +21,32 @@ use wire::workspace::FileRequest;
 
 use super::status::{FileStatus, changed_at};
 use super::walk::{FileSet, SetDirectory, SetEntry, SetFile};
+
+/// Regular files of one directory that are not hidden.
+pub(crate) struct DirectoryFiles(BTreeMap<Vec<u8>, SetEntry>);
+
+impl DirectoryFiles {
+    /// Each file comes with its name.
+    pub(crate) fn new<'a>(
+        files: impl Iterator<Item = (&'a [u8], &'a Path, FileStatus, EntryState)>,
+    ) -> Self {
+        let files = files.map(|(name, path, status, state)| {
+            (
+                name.to_vec(),
+                SetEntry::File(SetFile::in_layer(path, status, state)),
+            )
+        });
+        Self(files.collect())
+    }
+
+    /// Replaces the content of a file with different bytes of the same length.
+    pub(crate) fn replace_content(&mut self, name: &[u8], bytes: &[u8]) -> io::Result<()> {
+        if let Some(SetEntry::File(file)) = self.0.get_mut(name) {
+            file.copy_from(bytes)?;
+        }
+        Ok(())
+    }
+}
 
 impl FileSet {
     /// An empty layer.
@@ -64,25 +90,13 @@ impl FileSet {
         }
     }
 
-    /// Like `put`, for regular files of one directory that are not hidden. Each comes with its name.
-    pub(crate) fn put_files<'a>(
-        &mut self,
-        directory: &Path,
-        files: impl Iterator<Item = (&'a [u8], &'a Path, FileStatus, EntryState)>,
-    ) {
-        let files = files.map(|(name, path, status, state)| {
-            (
-                name.to_vec(),
-                SetEntry::File(SetFile::in_layer(path, status, state)),
-            )
-        });
-
-        // A map is built faster at once, and takes half the memory.
+    /// Like `put`, for several files of the directory at a real path.
+    pub(crate) fn put_files(&mut self, directory: &Path, files: DirectoryFiles) {
         let children = &mut self.pass(directory).children;
         if children.is_empty() {
-            *children = files.collect();
+            *children = files.0;
         } else {
-            children.extend(files);
+            children.extend(files.0);
         }
     }
 
@@ -176,16 +190,6 @@ impl FileSet {
             ..SetFile::of(path, status)
         };
         self.insert(path, SetEntry::File(file));
-    }
-
-    /// Replaces the content of an added file with different bytes of the same length.
-    pub fn replace_content(&mut self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let directory = self.pass(path.parent().unwrap_or(path));
-        let name = path.file_name().unwrap_or_default().as_bytes();
-        if let Some(SetEntry::File(file)) = directory.children.get_mut(name) {
-            file.copy_from(bytes)?;
-        }
-        Ok(())
     }
 
     /// Adds this directory and its ancestors as entries that another layer describes.

@@ -1,10 +1,10 @@
 //! Divides a project into the parts that are stored with a job if its budget allows.
 //!
-//! A tracked file is a part of its own. Otherwise a directory is stored whole or not at all, so
+//! Tracked files form small parts of their own. Otherwise a directory is stored whole or not at all, so
 //! that nothing is sent of a large data set that the job may not use.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
+
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -18,6 +18,8 @@ use super::scan::{EntryId, ReadLimit, SMALL_SIZE_MAX, Scan};
 const ENTRY_SIZE_MIN: u64 = 256;
 /// A part with more entries than this is not scanned completely.
 const ENTRIES_MAX: usize = 200_000;
+/// Maximum number of bytes in a part that has several tracked files.
+const TRACKED_SIZE_MAX: u64 = 256 << 10;
 
 #[derive(Default)]
 pub(crate) struct Part {
@@ -82,16 +84,11 @@ pub(crate) fn divide(
     let is_near =
         |scan: &Scan<'_>, id: EntryId| is_within(scan[id].path.as_os_str().as_bytes(), directory);
     for near in [true, false] {
-        for file in &tracked {
-            if is_near(division.scan, *file) == near {
-                division.parts.sources.push(Part {
-                    top: Some(*file),
-                    files: vec![*file],
-                    bytes: size_of_file(division.scan, *file),
-                    ..Part::default()
-                });
-            }
-        }
+        let files = tracked
+            .iter()
+            .filter(|file| is_near(division.scan, **file) == near);
+        let parts = tracked_parts(division.scan, files);
+        division.parts.sources.extend(parts);
 
         let tops = others
             .iter()
@@ -112,6 +109,26 @@ pub(crate) fn size_of_file(scan: &Scan<'_>, file: EntryId) -> u64 {
     scan[file].metadata.len().max(ENTRY_SIZE_MIN)
 }
 
+fn tracked_parts<'a>(scan: &Scan<'_>, files: impl Iterator<Item = &'a EntryId>) -> Vec<Part> {
+    let mut parts: Vec<Part> = Vec::new();
+    for &file in files {
+        let bytes = size_of_file(scan, file);
+        match parts.last_mut() {
+            Some(part) if part.bytes + bytes <= TRACKED_SIZE_MAX => {
+                part.files.push(file);
+                part.bytes += bytes;
+            }
+            Some(_) | None => parts.push(Part {
+                top: Some(file),
+                files: vec![file],
+                bytes,
+                ..Part::default()
+            }),
+        }
+    }
+    parts
+}
+
 impl Division<'_, '_> {
     /// Finds the tracked files. Returns those that could still be stored, smallest first.
     fn find_tracked(&mut self, project: EntryId) -> Vec<EntryId> {
@@ -125,20 +142,15 @@ impl Division<'_, '_> {
         };
 
         // The files of a directory follow each other, so the directory is looked up only once.
-        let mut files = Vec::new();
-        let mut last = None;
-        for path in tracked.paths() {
+        let paths = Vec::from_iter(tracked.paths().map(|path| {
             let slash = path.iter().rposition(|byte| *byte == b'/');
-            let (above, name) = path.split_at(slash.map_or(0, |slash| slash + 1));
-
-            last.take_if(|(known, _)| *known != above);
-            let (_, directory) =
-                last.get_or_insert_with(|| (above, self.scan.find(&top.join(as_path(above)))));
-            if let Some(file) =
-                directory.and_then(|id| self.scan.child(id, OsStr::from_bytes(name)))
-            {
-                self.scan.mark_tracked(file);
-                files.push(file);
+            path.split_at(slash.map_or(0, |slash| slash + 1))
+        }));
+        let mut files = Vec::with_capacity(paths.len());
+        for run in paths.chunk_by(|first, second| first.0 == second.0) {
+            if let Some(directory) = self.scan.find(&top.join(as_path(run[0].0))) {
+                let names = run.iter().map(|(_, name)| *name);
+                self.scan.mark_tracked(directory, names, &mut files);
             }
         }
 

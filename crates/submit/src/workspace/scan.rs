@@ -1,12 +1,12 @@
-//! Reads local directories on demand, assigns each entry its rule, and turns the chosen entries
-//! into layers.
+//! Reads local directories on demand, assigns each entry its rule, and records which are chosen.
 //!
 //! The scan never follows a symlink, so the upload policy is always applied to an entry's real
 //! path. `Scan::store` is the only place that selects the content of a file for upload.
 
+mod layers;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::{OsStr, OsString};
-use std::fs;
 use std::io::ErrorKind;
 use std::ops::Index;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -15,8 +15,7 @@ use std::sync::OnceLock;
 
 use client::ClientError;
 use client::report::Failure;
-use content::tree::{DEPTH_MAX, EntryState};
-use content::workspace::ENVIRONMENT_MARKS;
+use content::tree::DEPTH_MAX;
 use node::path_walk::{PathWalk, Step};
 use wire::Hash;
 use wire::limit::NAME_SIZE_MAX;
@@ -28,7 +27,7 @@ use super::parallel;
 use super::policy::{Scope, UploadPolicy, Verdict, is_own_secret};
 use super::rules::Rule;
 use super::software::is_apart_from_environment;
-use crate::tree::{FileSet, FileStatus};
+use crate::tree::FileStatus;
 
 /// The file that marks its directory as a cache.
 pub(crate) const CACHE_TAG: &str = "CACHEDIR.TAG";
@@ -514,8 +513,30 @@ impl<'a> Scan<'a> {
         self.entries[id.0].is_hidden = true;
     }
 
-    pub(crate) fn mark_tracked(&mut self, file: EntryId) {
-        self.entries[file.0].is_tracked = true;
+    /// Marks the entries of a directory that have these sorted names as tracked, and adds them to `found`.
+    pub(crate) fn mark_tracked<'n>(
+        &mut self,
+        directory: EntryId,
+        names: impl Iterator<Item = &'n [u8]>,
+        found: &mut Vec<EntryId>,
+    ) {
+        // Most entries are tracked, so the next one is tried before a search.
+        let mut next = 0;
+        for name in names {
+            let guess = self[directory].children.get(next).copied();
+            let file = guess.filter(|id| self[*id].name() == name);
+            next = match file {
+                Some(_) => next + 1,
+                None => self
+                    .search(directory, name)
+                    .map_or(next, |position| position + 1),
+            };
+
+            if let Some(file) = file.or_else(|| self.child(directory, OsStr::from_bytes(name))) {
+                self.entries[file.0].is_tracked = true;
+                found.push(file);
+            }
+        }
     }
 
     pub(crate) fn mark_changed(&mut self, file: EntryId) {
@@ -556,63 +577,9 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Builds `count` layers. The last one has the entries that are in no other layer. `is_outside`
-    /// is true for a directory that is only an ancestor of the workspace.
-    pub(crate) fn to_layers(
-        &self,
-        count: usize,
-        is_outside: &dyn Fn(&Path) -> bool,
-    ) -> Result<Vec<FileSet>, Failure> {
-        let mut sets: Vec<FileSet> = (0..count).map(|_| FileSet::layer()).collect();
-
-        // The first layer that lists a directory determines the names in it.
-        let mut layers = Vec::with_capacity(self.entries.len());
-        for entry in &self.entries {
-            let above = layers.get(entry.parent.0).copied().unwrap_or(count - 1);
-            layers.push(entry.layer.map_or(above, |own| own.min(above)));
-        }
-
-        let is_plain = |id: EntryId| self[id].metadata.is_file() && !self[id].is_hidden;
-        let place = |id: EntryId| (self[id].parent, layers[id.0]);
-        let shown = Vec::from_iter(self.ids().filter(|id| self[*id].is_shown));
-        for run in shown.chunk_by(|&first, &second| {
-            is_plain(first) && is_plain(second) && place(first) == place(second)
-        }) {
-            let entry = &self[run[0]];
-            let set = &mut sets[layers[run[0].0]];
-            if is_plain(run[0]) {
-                self.put_files(run, set)?;
-            } else if entry.can_be_listed() && !entry.is_present && is_outside(&entry.path) {
-                set.put_unknown(&entry.path, true, EntryState::Present);
-            } else {
-                entry.put_into(set, self.absent.get(&run[0]).map_or(&[], Vec::as_slice));
-            }
-        }
-        Ok(sets)
-    }
-
     /// Drops the scan without waiting for its memory to be freed.
     pub(crate) fn discard(self) {
         parallel::free(self.entries);
-    }
-
-    /// Adds regular files of one directory to a layer.
-    fn put_files(&self, ids: &[EntryId], set: &mut FileSet) -> Result<(), Failure> {
-        let files = ids.iter().map(|id| &self[*id]);
-        let described = files
-            .clone()
-            .map(|file| (file.name(), &*file.path, file.metadata, file.state()));
-        set.put_files(&self[self[ids[0]].parent].path, described);
-
-        for file in files.filter(|file| file.is_present && git::is_configuration(&file.path)) {
-            let text = fs::read(&file.path).unwrap_or_default();
-            let clean = git::without_credentials(&text);
-            if clean != text {
-                let replaced = set.replace_content(&file.path, &clean);
-                replaced.map_err(|error| Failure::io(&file.path, &error))?;
-            }
-        }
-        Ok(())
     }
 }
 
@@ -635,40 +602,12 @@ impl LocalEntry {
     pub(crate) fn is_stored_with_parent(&self) -> bool {
         self.verdict.rule != Rule::Ask && !is_apart_from_environment(&self.path)
     }
-
-    fn state(&self) -> EntryState {
-        let is_empty = self.metadata.is_file() && self.metadata.len() == 0;
-        let is_mount_point = self.metadata.is_dir() && self.verdict.rule == Rule::Shared;
-        match () {
-            () if self.is_hidden => EntryState::Hidden,
-            () if self.has_changed => EntryState::Changed,
-            () if self.is_present || is_empty || is_mount_point => EntryState::Present,
-            () => EntryState::Pending,
-        }
-    }
-
-    /// `absent` are the names that were looked up in a directory, and do not exist.
-    fn put_into(&self, set: &mut FileSet, absent: &[OsString]) {
-        let state = self.state();
-        if self.is_unvisited && !self.is_hidden {
-            set.put_unknown(&self.path, true, state);
-        } else {
-            set.put(&self.path, self.metadata, state);
-        }
-
-        // A worker looks for these marks above each result, when this computer may be off.
-        let is_entered = !self.children.is_empty() || !absent.is_empty();
-        let has_marks = is_entered && self.needs_consent_to_list();
-        let marks = ENVIRONMENT_MARKS.iter().map(OsStr::new);
-        let marks = marks.filter(|it| has_marks && is_absent(&self.path.join(it)));
-        for name in marks.chain(absent.iter().map(OsString::as_os_str)) {
-            set.put_unknown(&self.path.join(name), false, EntryState::Absent);
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::workspace::UserRules;
     use crate::workspace::policy::Grants;
