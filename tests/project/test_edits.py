@@ -50,3 +50,31 @@ def test_layers_that_the_cluster_has_deleted_are_stored_again(ann, project):
         ann.ok(f"zg job remove {job['number']}")
 
     ann.ok("zg run -- sh describe.sh", ann.ok("sh describe.sh"))
+
+
+def test_an_environment_that_is_not_scanned_again_shows_every_change(ann):
+    ann.ok("python3 -m venv --without-pip .venv && mkdir -p .venv/share/a")
+    ann.ok("echo one > .venv/share/a/x && echo two > .venv/share/y")
+    ann.write(
+        {"describe.sh": "find .venv/share -printf '%p %m\\n' | sort; grep -rh . .venv/share/a"}
+    )
+    run = "zg run -- .venv/bin/python -B -c 'import os; os.system(\"sh describe.sh\")'"
+
+    def settle():
+        ann.ok(f"rm -f ~/.cache/ziggurat/index/fingerprint-*; sleep 0.1; {run}; {run}")
+        ann.ok("ls ~/.cache/ziggurat/index/fingerprint-*")
+
+    for change in [
+        "true",
+        "touch -r .venv/share/a/x ../time && echo ONE > .venv/share/a/x"
+        " && touch -r ../time .venv/share/a/x",
+        "mkdir .venv/share/a/b && echo new > .venv/share/a/b/z && chmod +x .venv/share/y",
+        "zg job remove $(zg job list --all --quiet)",
+    ]:
+        settle()
+        ann.ok(change)
+        ann.ok(run, ann.ok("sh describe.sh"))
+
+    settle()
+    ann.ok("zg allow --hide .venv/share/y")
+    assert "share/y" not in ann.ok(run)

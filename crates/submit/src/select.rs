@@ -26,7 +26,7 @@ use crate::mode::Mode;
 use crate::surroundings::{Here, Inputs, Surroundings};
 use crate::table::LocalRows;
 use crate::tree::FileSet;
-use crate::workspace::environment_layer::EnvironmentLayer;
+use crate::workspace::environment_layer::{EnvironmentLayer, Recognition};
 use crate::workspace::policy::Grants;
 use crate::workspace::records::WorkspaceRecord;
 use chunk_files::ChunkFiles;
@@ -60,6 +60,8 @@ pub(crate) struct SelectedTree {
     pub title: Option<String>,
     /// Set if this is the layer of an environment.
     pub environment: Option<EnvironmentLayer>,
+    /// For an unchanged environment, `set` is incomplete.
+    pub recognition: Recognition,
 }
 
 #[derive(Default)]

@@ -17,7 +17,7 @@ use std::thread;
 
 use client::quantity::size_text;
 use client::report::{Failure, Notes};
-use client::{BatchFile, Connection, Found, GraphDraft, JobDraft, Staged, Trust, json};
+use client::{BatchFile, Cluster, Connection, Found, GraphDraft, JobDraft, Staged, Trust, json};
 use content::tree::Tree;
 use wire::job::{Input, InputRole, LayerKind};
 use wire::path::RelativePath;
@@ -30,7 +30,7 @@ use crate::tree::{
     put_trees,
 };
 use crate::workspace::background::{ListedEnvironment, pause_uploads};
-use crate::workspace::environment_layer::PartialUploads;
+use crate::workspace::environment_layer::{PartialUploads, Recognition};
 
 /// Maximum number of entries in a layer of edits. A layer with no more than that is stored whole.
 const EDITS_MAX: usize = 500;
@@ -56,7 +56,7 @@ pub(super) struct Staging {
 }
 
 struct StagedSet {
-    /// It keeps its set only if `content` is saved.
+    /// It keeps its set only if `content` is saved, and was compared with it.
     selected: SelectedTree,
     staging: Staging,
     content: Content,
@@ -85,6 +85,15 @@ impl StagedSet {
         staging: Staging,
         uses_saved: bool,
     ) -> Result<Self, Failure> {
+        let fingerprint = match take(&mut selected.recognition) {
+            Recognition::Unchanged(saved) => {
+                selected.set = FileSet::layer();
+                return Ok(Self::with(selected, staging, Content::Saved(saved), None));
+            }
+            Recognition::Scanned(fingerprint) => Some(fingerprint),
+            Recognition::Unknown => None,
+        };
+
         let file = saved_file(&selected, staging.computer);
         let saved = uses_saved
             .then(|| SavedTree::load(&file, &selected.set))
@@ -99,6 +108,9 @@ impl StagedSet {
                 has_removals,
             } = saved.compare(&selected.set);
             if count == 0 && !has_removals {
+                if let Some((layer, fingerprint)) = selected.environment.as_ref().zip(fingerprint) {
+                    layer.remember(staging.computer, fingerprint, &saved);
+                }
                 return Ok(Self::with(selected, staging, Content::Saved(saved), None));
             }
 
@@ -114,6 +126,7 @@ impl StagedSet {
                         .as_ref()
                         .map(|title| format!("the changes of {title}")),
                     environment: None,
+                    recognition: Recognition::Unknown,
                 };
                 let edits = Box::new(Self::new(layer, staging, true)?);
                 return Ok(Self::with(
@@ -162,10 +175,20 @@ impl StagedSet {
     }
 
     /// Builds the tree again, after `change` has been applied to the set.
-    fn rebuild(self, change: impl FnOnce(&mut FileSet)) -> Result<Self, Failure> {
+    fn rebuild(
+        self,
+        cluster: &Cluster,
+        change: impl FnOnce(&mut FileSet),
+    ) -> Result<Self, Failure> {
         let mut selected = self.selected;
         if let Content::Built { tree, .. } | Content::Listed { tree, .. } = self.content {
             selected.set = tree.into_set();
+        } else if let Some(layer) = selected
+            .environment
+            .as_ref()
+            .filter(|_| selected.set.is_empty())
+        {
+            selected.set = layer.scan(cluster)?;
         }
         change(&mut selected.set);
 
@@ -334,7 +357,7 @@ impl StagedTrees {
         for set in take(&mut self.sets) {
             let is_missing = set.placed.iter().any(|(file, _)| missing.contains(file));
             self.sets.push(if is_missing {
-                set.rebuild(|_| {})?
+                set.rebuild(connection.cluster(), |_| {})?
             } else {
                 set
             });
@@ -405,7 +428,7 @@ impl StagedTrees {
             {
                 let later = layer.scan(connection.cluster())?;
                 set.staging.allows_listing = false;
-                set = set.rebuild(|files| files.add_new(later))?;
+                set = set.rebuild(connection.cluster(), |files| files.add_new(later))?;
             }
             self.sets.push(set);
         }

@@ -20,6 +20,7 @@ use super::chunk_files::{chunk_directories, unreachable_files};
 use super::{JobFiles, SelectedTree, Selection, mount};
 use crate::local::LocalInput;
 use crate::tree::{FileSet, SymlinkRule, WalkRules};
+use crate::workspace::environment_layer::Recognition;
 use crate::workspace::policy::{Grants, UploadPolicy};
 use crate::workspace::scan::{LocalEntry, Scan};
 use crate::workspace::{Rule, places};
@@ -65,6 +66,7 @@ pub(super) fn select(files: &JobFiles<'_>) -> Result<Selection, Failure> {
             set,
             title: None,
             environment: None,
+            recognition: Recognition::Unknown,
         });
     }
 

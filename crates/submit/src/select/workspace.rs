@@ -26,6 +26,7 @@ use crate::local::LocalInput;
 use crate::mode::{Delivery, FileMode, Mode};
 use crate::surroundings::Here;
 use crate::tree::{FileSet, ZG_IGNORE};
+use crate::workspace::environment_layer::Recognition;
 use crate::workspace::git;
 use crate::workspace::kinds::{PathKind, PathKinds};
 use crate::workspace::policy::{Grants, UploadPolicy};
@@ -334,6 +335,7 @@ impl WorkspaceSelector<'_> {
             set: FileSet::layer(),
             title,
             environment: None,
+            recognition: Recognition::Unknown,
         });
         self.layers.len() - 1
     }
@@ -548,6 +550,7 @@ impl WorkspaceSelector<'_> {
             set,
             title: None,
             environment: None,
+            recognition: Recognition::Unknown,
         });
 
         self.add_layer(LayerKind::Listing, self.project_dir, None);

@@ -29,7 +29,7 @@ const UNSETTLED: Version = [0xff; 32];
 /// A tree that an earlier command has stored. The cluster may have deleted it since.
 pub(crate) struct SavedTree {
     pub tree: Arc<Tree<Vec<u8>>>,
-    hash: Hash,
+    pub hash: Hash,
     versions: Vec<u8>,
 }
 

@@ -1,6 +1,7 @@
 //! The metadata of a local entry, as far as trees and the upload policy need it.
 
 use std::fs::Metadata;
+use std::hash::{Hash, Hasher};
 use std::os::unix::fs::MetadataExt;
 
 use content::Stamp;
@@ -18,6 +19,20 @@ pub struct FileStatus {
     pub stamp: Stamp,
     /// The type and the permissions.
     pub mode: u32,
+}
+
+impl Hash for FileStatus {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Stamp {
+            device,
+            inode,
+            length,
+            modified,
+            changed,
+        } = self.stamp;
+        (device, inode, length, self.mode).hash(state);
+        (modified.s, modified.ns, changed.s, changed.ns).hash(state);
+    }
 }
 
 impl FileStatus {

@@ -16,10 +16,11 @@ use wire::workspace::FileRequest;
 use wire::{EntryKind, Hash};
 
 use super::bytecode::Compilation;
+use super::index::Fingerprint;
 use super::policy::{Grants, UploadPolicy};
 use super::rules::UserRules;
 use super::scan::Scan;
-use crate::tree::{CacheFile, FileSet};
+use crate::tree::{CacheFile, FileSet, SavedTree};
 
 /// In `PartialUploads`, records that the background upload has failed.
 const FAILED: &[u8] = b"failed";
@@ -35,6 +36,17 @@ pub(crate) struct EnvironmentLayer {
     pub grants: Grants,
 }
 
+/// What the index shows about an environment.
+#[derive(Default)]
+pub(crate) enum Recognition {
+    #[default]
+    Unknown,
+    /// It was scanned, and has this fingerprint.
+    Scanned(Fingerprint),
+    /// It was not scanned, because it is the same as this tree.
+    Unchanged(SavedTree),
+}
+
 /// The files and ranges of an environment that were uploaded on request, until all of it is stored.
 /// Later jobs get them in advance. Each is a `FileRequest` that ends with a zero byte.
 pub(crate) struct PartialUploads(CacheFile);
@@ -47,6 +59,30 @@ impl EnvironmentLayer {
     /// The file of the tree that was last stored for the environment.
     pub(crate) fn saved_tree(&self, computer: Hash) -> CacheFile {
         CacheFile::new("software", &key_of(computer, self.root()))
+    }
+
+    pub(crate) fn recognize(&self, computer: Hash, fingerprint: Fingerprint) -> Recognition {
+        let saved = self.fingerprint_file(computer).read().and_then(|record| {
+            let tree = record.strip_prefix(&fingerprint.hash.0)?;
+            let saved = SavedTree::load(&self.saved_tree(computer), &FileSet::layer())?;
+            (saved.hash.0 == tree).then_some(saved)
+        });
+        saved.map_or(Recognition::Scanned(fingerprint), Recognition::Unchanged)
+    }
+
+    /// Records that a scan with this fingerprint has given the saved tree. That counts only if the tree
+    /// stores every entry, since no job can then need more of the environment.
+    pub(crate) fn remember(&self, computer: Hash, fingerprint: Fingerprint, saved: &SavedTree) {
+        let entries = saved.tree.entries().iter();
+        let stored = entries.filter(|entry| entry.state() == EntryState::Present);
+        if stored.count() == fingerprint.entries {
+            self.fingerprint_file(computer)
+                .write([fingerprint.hash.0, saved.hash.0].concat());
+        }
+    }
+
+    fn fingerprint_file(&self, computer: Hash) -> CacheFile {
+        CacheFile::new("fingerprint", &key_of(computer, self.root()))
     }
 
     pub(crate) fn compilation(&self) -> Compilation {

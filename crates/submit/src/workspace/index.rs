@@ -5,8 +5,10 @@
 //! stamp. The verdicts also need the same *context*: the hash of the program, the upload policy and the
 //! directory's scope. The verdict for a directory depends on what is in it, and is never reused.
 
+mod fingerprint;
+
 use std::cell::Cell;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -23,6 +25,7 @@ use super::parallel;
 use super::policy::{UploadPolicy, Verdict};
 use super::rules::Rule;
 use crate::tree::{CacheFile, FileStamp, is_settled};
+pub(crate) use fingerprint::Fingerprint;
 
 /// Minimum number of directories for which a thread is worthwhile.
 pub(super) const DIRECTORIES_PER_THREAD_MIN: usize = 4;
@@ -47,7 +50,7 @@ pub(crate) struct ScanIndex {
 #[derive(Default)]
 struct NextIndex {
     /// Positions in `ScanIndex::directories`.
-    unchanged: Vec<usize>,
+    unchanged: BTreeSet<usize>,
     changed: Vec<IndexedDirectory>,
 }
 
@@ -165,7 +168,8 @@ impl ScanIndex {
         let position = self.unchanged(path, &listing.stamp);
         let position = position.filter(|at| self.directories[*at].context == context)?;
 
-        self.next.lock().unchanged.push(position);
+        self.next.lock().unchanged.insert(position);
+
         Some(&self.directories[position].verdicts)
     }
 
@@ -198,8 +202,9 @@ impl ScanIndex {
         }
 
         let unchanged = unchanged.into_iter().map(|at| self.directories[at].clone());
-        let mut directories = Vec::from_iter(unchanged.chain(changed));
-        directories.sort_unstable_by(|first, second| first.path.cmp(&second.path));
+        let mut directories = Vec::from_iter(changed.into_iter().chain(unchanged));
+        directories.sort_by(|first, second| first.path.cmp(&second.path));
+        directories.dedup_by(|later, first| later.path == first.path);
         self.file.write(SavedIndex { directories }.to_record());
     }
 }

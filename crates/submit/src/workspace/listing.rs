@@ -24,7 +24,7 @@ const EXACT_FILE_SYSTEMS: [u32; 7] = [
 ];
 
 /// The sorted names in a directory. Each follows its length, which has two bytes.
-#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, bilrost::Message)]
 pub(crate) struct Names(#[bilrost(tag(1), encoding(plainbytes))] Vec<u8>);
 
 /// The mount points of network file systems. They are not touched, since a server may not respond.

@@ -21,7 +21,7 @@ use wire::Hash;
 use wire::limit::NAME_SIZE_MAX;
 
 use super::git;
-use super::index::{self, DIRECTORIES_PER_THREAD_MIN, ScanIndex};
+use super::index::{self, DIRECTORIES_PER_THREAD_MIN, Fingerprint, ScanIndex};
 use super::listing::{ENTRIES_PER_THREAD_MIN, Names};
 use super::parallel;
 use super::policy::{Scope, UploadPolicy, Verdict, is_own_secret};
@@ -70,6 +70,8 @@ pub(crate) struct LocalEntry {
     pub is_tracked: bool,
     /// True if the file is stored, or the directory is listed.
     pub is_present: bool,
+    /// True if the entry is part of a tree that an earlier command has stored whole.
+    is_reused: bool,
     /// True if the file differs from what the job should see.
     has_changed: bool,
     /// True for a directory whose names may not be uploaded without consent.
@@ -130,6 +132,7 @@ impl LocalEntry {
             is_shown: false,
             is_tracked: false,
             is_present: false,
+            is_reused: false,
             has_changed: false,
             layer: None,
             scope: OnceLock::new(),
@@ -215,7 +218,10 @@ impl<'a> Scan<'a> {
             self.policy
                 .policy(scope, &path, status.kind(), names.flatten())
         });
-        LocalEntry::new(self.policy, directory, path, name.len(), status, verdict)
+        let mut entry = LocalEntry::new(self.policy, directory, path, name.len(), status, verdict);
+        entry.is_reused = self[directory].is_reused;
+        entry.is_present = entry.is_reused;
+        entry
     }
 
     /// The position of a name among the known entries of a directory, or where it belongs.
@@ -574,6 +580,33 @@ impl<'a> Scan<'a> {
             } else if self[id].is_stored_with_parent() {
                 open.extend(self.list(id).unwrap_or_default());
             }
+        }
+    }
+
+    /// Identifies a directory tree together with its verdicts, and with anything else that its layer
+    /// depends on.
+    pub(crate) fn fingerprint(
+        &self,
+        top: EntryId,
+        other: impl std::hash::Hash,
+    ) -> Option<Fingerprint> {
+        let entry = &self[top];
+        let above = self.scope(entry.parent, None);
+        let context = index::hash_of(&(self.context?.0, above, entry.verdict, other));
+        self.index.fingerprint(&entry.path, entry.metadata, context)
+    }
+
+    /// Like `store_all` for a tree that is stored whole, but reads nothing. Its layer stays incomplete.
+    pub(crate) fn reuse_all(&mut self, top: EntryId, layer: usize) {
+        self.entries[top.0].layer.get_or_insert(layer);
+        self.show(top);
+
+        let mut open = vec![top];
+        while let Some(id) = open.pop() {
+            let entry = &mut self.entries[id.0];
+            entry.is_reused = true;
+            entry.is_present = true;
+            open.extend(&entry.children);
         }
     }
 

@@ -14,7 +14,7 @@ use super::{BUDGET, WorkspaceSelector};
 use crate::local::LocalInput;
 use crate::mode::Caller;
 use crate::select::chunk_files::{chunk_directories, unreachable_files};
-use crate::workspace::environment_layer::EnvironmentLayer;
+use crate::workspace::environment_layer::{EnvironmentLayer, Recognition};
 use crate::workspace::parts::{Part, divide, size_of_file};
 use crate::workspace::records::Hints;
 use crate::workspace::rules::{Rule, shipped_rules};
@@ -80,8 +80,6 @@ impl WorkspaceSelector<'_> {
         if !self.scan[id].is_present {
             let kind = LayerKind::Software(self.layers.len() + 1);
             let layer = self.add_layer(kind, &real, Some(self.here.shown(&real)));
-            self.scan.store_all(id, layer);
-
             for outer in self
                 .layers
                 .iter_mut()
@@ -91,14 +89,34 @@ impl WorkspaceSelector<'_> {
                     outer.inner.push((&real).into());
                 }
             }
-            self.layers[layer].environment = Some(EnvironmentLayer {
-                root: (&real).into(),
-                inner: Vec::new(),
-                is_trusted: self.wanted.trusted.contains(&real),
-                grants: self.grants.clone(),
-            });
+            self.fill_environment(id, layer);
         }
         self.environments.push(real);
+    }
+
+    fn fill_environment(&mut self, top: EntryId, layer: usize) {
+        let real = &self.scan[top].path;
+        let environment = EnvironmentLayer {
+            root: real.into(),
+            inner: Vec::new(),
+            is_trusted: self.wanted.trusted.contains(real),
+            grants: self.grants.clone(),
+        };
+
+        // The layer makes the job's program executable.
+        let fingerprint = self
+            .scan
+            .fingerprint(top, &self.files.command.local_program);
+        let computer = self.files.job.surroundings.computer;
+        let recognition =
+            fingerprint.map_or_default(|found| environment.recognize(computer, found));
+        match recognition {
+            Recognition::Unchanged(_) => self.scan.reuse_all(top, layer),
+            Recognition::Scanned(_) | Recognition::Unknown => self.scan.store_all(top, layer),
+        }
+
+        self.layers[layer].environment = Some(environment);
+        self.layers[layer].recognition = recognition;
     }
 
     pub(super) fn store_inputs(&mut self, inputs: &[&LocalInput]) -> Result<(), Failure> {

@@ -144,8 +144,7 @@ impl Project {
         CacheFile(Some(self.directory.path().join("index")))
     }
 
-    /// Describes all entries of the project.
-    fn scan(&self, index: ScanIndex) -> Vec<String> {
+    fn policy(&self) -> UploadPolicy {
         let mut policy = UploadPolicy::new(&self.rules, &self.grants);
         let mounts = self
             .mount
@@ -159,6 +158,19 @@ impl Project {
             node::file_systems::parse_mounts(mounts.as_bytes()),
         ));
 
+        policy
+    }
+
+    fn fingerprint(&self, directory: &str) -> Option<Fingerprint> {
+        let policy = self.policy();
+        let mut scan = Scan::with_index(&policy, self.index().read_ahead()).unwrap();
+        let top = scan.find(&self.top.join(directory))?;
+        scan.fingerprint(top, ())
+    }
+
+    /// Describes all entries of the project.
+    fn scan(&self, index: ScanIndex) -> Vec<String> {
+        let policy = self.policy();
         let mut scan = Scan::with_index(&policy, index).unwrap();
         let top = scan.find(&self.top).unwrap();
         scan.read_ahead(&[top], ReadLimit::NONE, |entry| !entry.is_unvisited);
@@ -179,6 +191,13 @@ impl Project {
     }
 }
 
+fn below_a(entries: &[String]) -> Vec<&String> {
+    entries
+        .iter()
+        .filter(|entry| entry.contains("/project/a"))
+        .collect()
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
@@ -193,6 +212,28 @@ proptest! {
 
             let index = if reads_ahead { project.index().read_ahead() } else { project.index() };
             prop_assert_eq!(project.scan(index), project.scan(ScanIndex::default()));
+        }
+    }
+
+    #[test]
+    fn a_tree_keeps_its_fingerprint_only_while_its_scan_is_the_same(changes in prop::collection::vec(a_change(), 1..16)) {
+        let mut project = Project::new();
+        let mut before = project.scan(project.index());
+        let mut known = project.fingerprint("a");
+        prop_assert_eq!(known.map(|fingerprint| fingerprint.entries), Some(8));
+        prop_assert_eq!(known, project.fingerprint("a"));
+
+        for change in changes {
+            thread::sleep(CLOCK_TICK);
+            project.apply(change);
+
+            let fingerprint = project.fingerprint("a");
+            let after = project.scan(project.index());
+            if fingerprint.is_some() && fingerprint == known {
+                prop_assert_eq!(below_a(&before), below_a(&after));
+            }
+            known = project.fingerprint("a");
+            before = after;
         }
     }
 }
