@@ -5,6 +5,8 @@
 //! listing. So a later layer only resolves what was still pending, and processes that know
 //! different numbers of layers never see different files.
 
+mod range_index;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -15,8 +17,9 @@ use node::path_walk::PathWalk;
 use wire::EntryKind;
 use wire::path::as_path;
 
-use crate::ranges::{RangeIndex, UploadedRange};
 use crate::tree::{Entry, EntryState, Tree, TreeFile, TreeWriter};
+use range_index::RangeIndex;
+pub use range_index::UploadedRange;
 
 /// The entries by which a venv and a conda environment are recognized.
 pub const ENVIRONMENT_MARKS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];

@@ -319,12 +319,11 @@ impl WorkspaceSelector<'_> {
         let Some(home) = self.private_home() else {
             return BTreeSet::new();
         };
-        let parents = shipped_rules()
+        let paths = shipped_rules()
             .into_iter()
-            .filter_map(|(_, inner)| inner.parent());
-        BTreeSet::from_iter(parents)
-            .into_iter()
-            .map(|parent| home.join(parent).iter().collect())
+            .map(|(_, inner)| home.join(inner));
+        paths
+            .filter_map(|path| Some(path.parent()?.to_owned()))
             .collect()
     }
 

@@ -8,9 +8,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use content::ranges::{UploadedRange, WHOLE_SIZE_MAX};
+use content::ranges::WHOLE_SIZE_MAX;
 use content::tree::EntryState;
-use content::workspace::{Found, LayerEntry, NodeContent, Workspace, WorkspaceNode};
+use content::workspace::{Found, LayerEntry, NodeContent, UploadedRange, Workspace, WorkspaceNode};
 use wire::limit::NAME_SIZE_MAX;
 use wire::path::as_path;
 use wire::{EntryKind, JobId};
