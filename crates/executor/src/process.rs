@@ -110,5 +110,10 @@ pub(crate) fn read_stream(shared: &Shared, process: ProcessId, socket: UnixStrea
             batch.clear();
         }
     }
+
+    // A run is killed if its live files go away, so they are served until the process has exited.
+    if has_left {
+        let _ = io::copy(&mut reader, &mut io::sink());
+    }
     has_left
 }
